@@ -328,3 +328,52 @@ test("no timer is negative if the time is over before a request", async (context
   await assert.rejects(silent.run("1").status(), { code: "deadline_exceeded" });
   assert.ok(timers.mock.calls.every((call) => !(Number(call.arguments[1]) < 0)));
 });
+
+test("a worker that is refused acquires nothing", async () => {
+  const asked: string[] = [];
+  const refusing = await proxy(async (path) => {
+    asked.push(path);
+    const problem = { code: "bad_request", detail: "no", outcome: "not_applied", retryable: false };
+    return Response.json(problem, { status: 400 });
+  });
+  const working = new Client({ urls: refusing }).work("refused", () => {});
+  await assert.rejects(working, { name: "RitornelloError", message: "bad_request: no" });
+  assert.ok(asked.every((path) => path.startsWith("/v1/workers/")));
+});
+
+test("a job that is on its way to a stopping worker is handed back", async () => {
+  const job = await enqueue("stopping");
+  const stop = new AbortController();
+  const slow = await proxy(async (path, pass) => {
+    const response = await pass();
+    if (path === "/v1/acquire" && response.status === 200) stop.abort();
+    return response;
+  });
+  await new Client({ urls: slow }).work("stopping", () => "begun", { signal: stop.signal });
+  const { phase, attempts } = await job();
+  assert.deepEqual([phase, attempts], ["ready", 0]);
+});
+
+test("a lease is renewed while its verdict cannot arrive", async (context) => {
+  context.mock.method(console, "error", () => {});
+  const job = await enqueue("patient");
+  const stop = new AbortController();
+  let renewals = 0;
+  // A proxy that has no node may answer with any status.
+  const broken = await proxy(async (path, pass) => {
+    if (path.endsWith("/touch")) renewals++;
+    const isVerdict = /\/(finish|park)$/.test(path);
+    if (!isVerdict || renewals > 6) return pass();
+    return new Response("", { status: renewals < 3 ? 404 : 503 });
+  });
+  const handler = () => (stop.abort(), "shipped");
+  const options = { lease_ms: 5000, signal: stop.signal };
+  await new Client({ urls: broken }).work("patient", handler, options);
+  const { result, attempts } = await job();
+  assert.deepEqual([result, attempts], ["shipped", 1]);
+});
+
+test("a handler cannot use a function's theme", async () => {
+  const refusal = { code: "theme_conflict", message: /dispatch is a durable function/ };
+  await assert.rejects(client.work("dispatch", () => {}), refusal);
+});

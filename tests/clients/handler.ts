@@ -9,6 +9,7 @@ import { Client, Later, Park, type Session } from "ritornello";
 type Order = { do: string; value?: unknown; ms?: number };
 
 const [urls, theme, options] = process.argv.slice(2);
+const { timeoutMs, ...workOptions } = JSON.parse(options);
 const commands = createInterface({ input: process.stdin });
 const stop = new AbortController();
 commands.on("line", (line) => line === "stop" && stop.abort());
@@ -19,6 +20,13 @@ async function handle(session: Session, order: Order): Promise<unknown> {
   switch (order.do) {
     case "fail":
       throw new RangeError("a secret");
+    case "fail without a name":
+      throw Object.assign(new Error("a secret"), { name: null });
+    case "fail unreadably":
+      throw Object.defineProperty(new Error("a secret"), "name", { get: () => BigInt("x") });
+    case "exit":
+      await sleep(order.ms ?? 0);
+      process.exit(3);
     case "park":
       throw new Park(String(order.value ?? "no such street"));
     case "later":
@@ -27,8 +35,12 @@ async function handle(session: Session, order: Order): Promise<unknown> {
       throw new Later(0, String(order.value ?? "too many requests"));
     case "return a map":
       return new Map([[1, 2]]);
-    case "return too much":
-      return "x".repeat(2 ** 20);
+    case "return bytes":
+      return new Uint8Array(2);
+    case "return letters":
+      return "x".repeat(Number(order.value));
+    case "park with half an emoji":
+      throw new Park("ab😀".slice(0, 3));
     case "wait for a line":
       return (await once(commands, "line"))[0];
     case "return when aborted":
@@ -44,11 +56,11 @@ async function handle(session: Session, order: Order): Promise<unknown> {
 // A client begins with a random node. This one must begin with the first.
 const { random } = Math;
 Math.random = () => 0;
-const client = new Client({ urls });
+const client = new Client({ urls, timeoutMs });
 Math.random = random;
 
 try {
-  await client.work(theme, handle, { ...JSON.parse(options), signal: stop.signal });
+  await client.work(theme, handle, { ...workOptions, signal: stop.signal });
 } finally {
   commands.close();
 }

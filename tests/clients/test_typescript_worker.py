@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -95,14 +96,24 @@ def test_returning_means_done(project: Path, cluster: Cluster, client: Client) -
 
 
 def test_failures_are_retried_and_parked(project: Path, cluster: Cluster, client: Client) -> None:
-    not_json = "its payload is not JSON, or the server is older than this client"
     with_message = enqueue(client, "bad", "return")
     client.send(with_message, "said", "hello")
+    twice = enqueue(client, "bad", "return", key="twice")
+    client.new("bad", '{"do": "park"}', key="twice", after=0, on_conflict="bring_forward")
+    not_json = "invalid payload: it is not JSON in UTF-8"
+    rounded = "invalid payload: JavaScript rounds integers from 2^53 on; send them as text"
     expected = {
+        enqueue(client, "bad", "fail without a name"): (2, "Error"),
+        enqueue(client, "bad", "fail unreadably"): (2, "Error"),
         enqueue(client, "bad", "fail"): (2, "RangeError"),
         enqueue(client, "bad", "park"): (1, "no such street"),
         enqueue(client, "bad", "return a map"): (1, "its result is not JSON"),
-        enqueue(client, "bad", "return too much"): (1, "its verdict was refused: limit_exceeded"),
+        enqueue(client, "bad", "return bytes"): (1, "its result is not JSON"),
+        enqueue(client, "bad", "park with half an emoji"): (1, "ab\N{REPLACEMENT CHARACTER}"),
+        enqueue(client, "bad", "return", value=[{"id": 1234567890123456789}]): (1, rounded),
+        enqueue(client, "bad", "return", value=-(2**53)): (1, rounded),
+        client.new("bad", '"é"'.encode("cp1252"), after=0).id: (1, not_json),
+        twice: (1, "unread payload: a second one was appended, which this worker cannot read"),
         client.new("bad", "plain text", after=0).id: (1, not_json),
         with_message: (1, "it has messages, which this worker cannot receive"),
     }
@@ -110,6 +121,73 @@ def test_failures_are_retried_and_parked(project: Path, cluster: Cluster, client
         for id, (attempts, reason) in expected.items():
             job = ended(client, id)
             assert (job.phase, job.attempts, job.history[0].reason) == ("parked", attempts, reason)
+
+
+def test_safe_numbers_arrive(project: Path, cluster: Cluster, client: Client) -> None:
+    value = [2**53 - 1, 1e300, 0.12345678901234566, "1234567890123456789"]
+    id = enqueue(client, "numbers", "return", value=value)
+    with working(project, cluster.urls, "numbers"):
+        assert json.loads(ended(client, id).data) == value
+
+
+@pytest.mark.parametrize("size", [2**20, 2**26])
+def test_a_result_that_is_too_large_parks_its_job_at_once(
+    project: Path, cluster: Cluster, client: Client, size: int
+) -> None:
+    id = enqueue(client, f"large-{size}", "return letters", value=size)
+    with working(project, cluster.urls, f"large-{size}"):
+        job = ended(client, id)
+    assert (job.phase, job.attempts) == ("parked", 1)
+    assert re.fullmatch(r"its verdict was refused: .* \d{7,}.*", job.history[0].reason)
+
+
+@pytest.mark.parametrize("max_attempts", [2, 4])
+def test_a_job_that_kills_its_worker_parks_only_itself(
+    project: Path, cluster: Cluster, client: Client, max_attempts: int
+) -> None:
+    theme = f"poison-{max_attempts}"
+    killer = enqueue(client, theme, "exit", ms=300)
+    others = [enqueue(client, theme, "return", value=1, ms=1000) for _ in range(3)]
+    options = {"concurrency": 4, "max_attempts": max_attempts, "lease_ms": 3000, "repeat_ms": 0}
+    lines = []
+    for _ in range(max_attempts):
+        with working(project, cluster.urls, theme, **options) as worker:
+            lines += iter(worker.line, "")  # until it has died
+    with working(project, cluster.urls, theme, **options) as worker:
+        assert [ended(client, id).phase for id in (killer, *others)] == ["parked", *["done"] * 3]
+        lines += worker.stop()
+    assert all(lines.count(f"start {id}") <= 3 for id in others)
+
+
+def test_a_message_that_arrives_during_a_job_is_not_deleted(
+    project: Path, cluster: Cluster, client: Client
+) -> None:
+    id = enqueue(client, "late", "wait for a line", key="ada")
+    with working(project, cluster.urls, "late", lease_ms=5000) as worker:
+        assert worker.line() == f"start {id}"
+        client.send(("late", "ada"), "said", "hello", start="{}")
+        # The worker sees the message when it looks for a cancel, between two renewals.
+        first_deadline_ms = client.get(id).deadline_ms
+        until_sync(lambda: client.get(id).deadline_ms > first_deadline_ms + 1500)
+        worker.tell("shipped")
+        assert ended(client, id).phase == "done"
+        assert [message.data for message in client.get(("late", "ada")).messages] == [b"hello"]
+
+
+def test_a_result_outlasts_an_outage_within_its_lease(
+    project: Path, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    options = {"lease_ms": 300_000, "max_attempts": 1, "timeoutMs": 3000}
+    with Cluster(1, directory=tmp_path) as cluster, cluster.sync_client() as client:
+        id = enqueue(client, "outage", "wait for a line")
+        with working(project, cluster.urls, "outage", **options) as worker:
+            assert worker.line() == f"start {id}"
+            cluster.kill(0)
+            worker.tell("shipped")
+            until_sync(lambda: "still waits for its verdict" in capfd.readouterr().err)
+            cluster.restart(0)
+            assert ended(client, id).data == b'"shipped"'
+            assert worker.stop() == []
 
 
 def test_a_delivery_that_is_lost_on_its_way_is_not_the_last_attempt(

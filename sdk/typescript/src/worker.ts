@@ -7,7 +7,7 @@ import type { Answer, Policy } from "./types.js";
 
 const MAX_ATTEMPTS = 20; // as for handlers in Python; a theme itself has no limit
 const ACQUIRE_MAX = 1024; // sessions in one request
-const POLL_MS = 10_000;
+const POLL_MS = 2_000; // short, because a stopping worker waits for the response
 const OUTAGE_PAUSE_MS = 1_000;
 const LEAVE_MS = 3_000;
 const KEEP_MAX_S = 10 * 365 * 86_400;
@@ -45,10 +45,12 @@ export async function work<Payload>(
       const body = { themes: [theme], count, wait: POLL_MS / 1000 };
       // With one name, each request would renew the leases of sessions that were lost on their way.
       const consumer = `${randomKey()}.confirms`;
-      const ask = { body, consumer, waitMs: POLL_MS, signal: stopping, isKeyless: true };
+      const waiting = { waitMs: POLL_MS, signal: stopping, needsAnswer: true };
+      const ask = { ...waiting, body, consumer, isKeyless: true };
       const acquire = () => nodes.call<Answer<"sessions_acquire"> | undefined>("/v1/acquire", ask);
       for (const view of (await outlast(acquire, stopping))?.sessions ?? []) {
-        const ended = attempt(nodes, view, handler, keep).finally(() => running.delete(ended));
+        const attempted = attempt(nodes, view, handler, { keep, stopping });
+        const ended = attempted.finally(() => running.delete(ended));
         running.add(ended);
       }
     }
