@@ -5,6 +5,8 @@ import sys
 import zoneinfo
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+from random import Random
 
 import pytest
 
@@ -39,6 +41,11 @@ def test_cron_uses_the_time_zone() -> None:
         ("@monthly", "2027-04-01T00:00+02:00"),
         ("@yearly", "2028-01-01T00:00+01:00"),
         ("*/60 * * * *", "2027-03-26T07:00+01:00"),
+        ("*/20 * * * * *", "2027-03-26T06:10:20+01:00"),
+        ("0 5 * * sat-7", "2027-03-27T05:00+01:00"),
+        ("0 9 1 * mon", "2027-03-29T09:00+02:00"),
+        ("0 9 */3 * mon", "2027-04-19T09:00+02:00"),
+        ("0 0 31 2 1", "2028-02-07T00:00+01:00"),
     ],
 )
 def test_cron_has_the_usual_short_forms(cron: str, first: str) -> None:
@@ -50,6 +57,63 @@ def test_a_time_that_occurs_twice_counts_once() -> None:
     found = Schedule(None, "30 2 * * *", "Europe/Berlin", "once")
     assert found.first_ms(ms("2027-10-31T02:10+02:00")) == ms("2027-10-31T02:30+02:00")
     assert found.first_ms(ms("2027-10-31T02:10+01:00")) == ms("2027-11-01T02:30+01:00")
+
+
+def times_of(cron, zone, after_ms, end_ms):
+    schedule = Schedule(None, cron, zone, "once")
+    times = []
+    while (after_ms := schedule.first_ms(after_ms)) < end_ms:
+        times.append(after_ms)
+    return times
+
+
+@pytest.mark.parametrize(
+    ("cron", "day", "expected"),
+    [
+        ("0 30 1 * * *", "2027-11-07", ["01:30-04:00"]),
+        ("0 30 2 * * *", "2027-03-14", ["03:00-04:00"]),
+        ("15 0,30 2,3 * * *", "2027-03-14", ["03:00:15-04:00", "03:30:15-04:00"]),
+        ("5 */60 1 * * *", "2027-11-07", ["01:00:05-04:00", "01:00:05-05:00"]),
+        ("5 */60 2 * * *", "2027-03-14", []),
+    ],
+)
+def test_six_fields_follow_the_rule_for_clock_changes(cron, day, expected):
+    found = times_of(cron, "America/New_York", ms(f"{day}T00:00Z"), ms(f"{day}T23:00Z"))
+    assert found == [ms(f"{day}T{time}") for time in expected]
+
+
+@pytest.mark.parametrize(
+    "zone",
+    [
+        *("America/New_York", "Europe/Berlin", "Europe/Dublin", "Africa/Cairo"),
+        *("America/Havana", "America/Santiago", "America/Nuuk"),  # around midnight
+        *("Australia/Lord_Howe", "Antarctica/Troll"),  # by half an hour, and by two hours
+        *("Pacific/Chatham", "America/St_Johns"),  # not a whole number of hours from UTC
+    ],
+)
+def test_seconds_do_not_change_which_minutes_have_a_run(zone):
+    random = Random(zone)
+    days = [datetime(2024, 1, 1, tzinfo=UTC) + timedelta(days=n) for n in range(730)]
+    offsets = {day: day.astimezone(zoneinfo.ZoneInfo(zone)).utcoffset() for day in days}
+    nights = [day for day, following in pairwise(days) if offsets[day] != offsets[following]]
+    assert len(nights) == 4
+
+    for night in nights * 10:
+        minute = random.choice(["0", "30", "59", "15,45", "*/20"])
+        hour = random.choice(["0", "1", "2", "3", "23", "0-3", "*", "*/2"])
+        seconds = sorted(random.sample([0, 1, 30, 59], random.randint(1, 2)))
+        five = f"{minute} {hour} * * *"
+        six = f"{','.join(map(str, seconds))} {five}"
+        begin_ms = round(night.timestamp() * 1000) - 1
+        end_ms = begin_ms + 36 * 60 * MINUTE_MS
+
+        minutes = times_of(five, zone, begin_ms, end_ms)
+        expected = [at_ms + 1000 * second for at_ms in minutes for second in seconds]
+        assert times_of(six, zone, begin_ms, end_ms) == expected, (six, night)
+        # A worker can begin at any time.
+        now_ms = random.randrange(begin_ms, end_ms)
+        later = [at_ms for at_ms in expected if at_ms > now_ms]
+        assert times_of(six, zone, now_ms, end_ms) == later, (six, now_ms)
 
 
 def test_missed_runs_are_made_up_for_once_or_not_at_all() -> None:
@@ -65,6 +129,10 @@ def test_missed_runs_are_made_up_for_once_or_not_at_all() -> None:
     ("how", "why"),
     [
         ({"cron": "0 25 * * *"}, "Bad hour"),
+        ({"cron": "60 0 6 * * *"}, "Bad second"),
+        ({"cron": "0 0 6 * * * 2030"}, "Wrong number of fields"),
+        ({"cron": "0 6 * * mon-sun"}, "Bad day-of-week; .* sat-7 for sat-sun"),
+        ({"cron": "0 0 6 ? * mon"}, r"Bad day-of-month; .* \* for \?"),
         ({"cron": "@reboot"}, "one of @hourly, @daily"),
         ({"cron": "*/90 * * * *"}, "more than the 60 minutes of an hour; use `every`"),
         ({"cron": "0 0 */36 * * *"}, "more than the 24 hours of a day"),

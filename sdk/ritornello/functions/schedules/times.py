@@ -27,6 +27,7 @@ Missed = Literal["once", "skip"]
 
 _EVERY_MIN_S = 1.0
 _LATE_MS = 60_000  # a run that is later than this has missed its time
+_DAY_ADVICE = "see crontab(5), which has * for ?, and sat-7 for sat-sun"
 _NICKNAMES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -175,13 +176,19 @@ def _next_ms(expression: str, zone: tzinfo, after_ms: int) -> int:
         raise MissingDataError(
             "schedules with cron need the package cronsim: install it where workers run"
         ) from error
+    start = datetime.fromtimestamp(after_ms // 60_000 * 60 - 1, zone)  # before the current minute
     try:
-        for moment in CronSim(expression, datetime.fromtimestamp(after_ms / 1000, zone)):
-            moment_ms: int = round(moment.timestamp() * 1000)
-            if moment_ms > after_ms:  # when clocks go back, the first match can be in the past
-                return moment_ms
+        seconds = sorted(CronSim(expression, start).seconds)
     except CronSimError as error:
-        raise ValueError(f"cron is {expression!r}: {error}; see crontab(5)") from error
+        advice = _DAY_ADVICE if "day-of" in str(error) else "see crontab(5)"
+        raise ValueError(f"cron is {expression!r}: {error}; {advice}") from error
+
+    # cronsim has cron's rule for clock changes only for five fields, so let it find the minutes.
+    for minute in CronSim(" ".join(expression.split()[-5:]), start):
+        for second in seconds:
+            moment_ms: int = round((minute.timestamp() + second) * 1000)
+            if moment_ms > after_ms:
+                return moment_ms
     raise ValueError(f"cron is {expression!r}, which no date matches")
 
 
