@@ -86,6 +86,8 @@ class MemoryServer:
             match session.phase:
                 case Phase.ACTIVE:
                     return self.now_ms
+                case Phase.READY if session.theme.paused or session.theme.overflows:
+                    pass
                 case Phase.READY if session.theme.groups.is_behind(
                     session.group, session.session_id
                 ):

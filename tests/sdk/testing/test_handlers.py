@@ -117,3 +117,33 @@ def test_more_handlers_run_at_a_time(app, ritornello_server):
             app.client().new("mail", after=0)
         running.advance(0)
         assert not list(app.client().list("mail"))
+
+
+@pytest.mark.parametrize("after", [0, "1h"])
+@pytest.mark.parametrize(
+    "limits",
+    [
+        {},
+        {"max_active": 1},
+        {"max_active_per_group": 1},
+        {"max_starts_per_minute": 1},
+        {"max_starts_per_minute_per_group": 1},
+        {"in_order": True},
+    ],
+    ids=str,
+)
+def test_time_passes_while_a_theme_is_paused(app, ritornello_server, limits, after):
+    sent = []
+
+    @app.handler("mail", **limits)
+    def mail(session):
+        sent.append(session.id)
+
+    with ritornello_server.run(app) as running:
+        app.client().pause_theme("mail")
+        ids = [app.client().new("mail", group="ann", after=after).id for _ in range(3)]
+        running.advance("2h")
+        assert not sent
+        app.client().resume_theme("mail")
+        running.advance("5m")
+        assert sorted(sent) == sorted(ids)
