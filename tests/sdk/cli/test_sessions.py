@@ -394,6 +394,14 @@ def test_themes(shell: Shell, theme: int) -> None:
     assert len(shell.good("themes", "list").rows) == len(listed)
 
 
+@pytest.mark.parametrize("words", [["pause"], ["resume"], ["policy", "max_active=1"]])
+def test_a_change_of_a_theme_without_sessions_is_noted(shell, words):
+    command, *settings = words
+    shell.good("new", "mail")
+    assert not shell.good("themes", command, "mail", *settings).errors
+    assert "theme mails has no sessions" in shell("themes", command, "mails", *settings).errors
+
+
 def test_a_rate_limit_hides_a_missing_worker_only_while_it_is_used_up(
     shell, client, theme, monkeypatch
 ):

@@ -68,6 +68,14 @@ def _say(*views: ThemeView, is_json: bool) -> None:
     output.listing(THEME_COLUMNS, theme_row, views, is_json=is_json)
 
 
+def _noted(view: ThemeView) -> ThemeView:
+    """Point out what may be a mistyped theme. It is no error: a theme can be set up in advance."""
+    if not view.size_bytes and not view.defaults:
+        name = theme_name(view.theme) or view.theme
+        output.note(f"theme {name} has no sessions; check its name with `ritornello themes`")
+    return view
+
+
 @themes.command("list")
 @with_client
 def list_themes(client: Client, *, is_json: bool) -> None:
@@ -124,7 +132,7 @@ def policy(client: Client, *, theme: int, settings: tuple[str, ...], is_json: bo
     for name in changes:
         if name not in to_set:
             view = client.reset_policy(theme, name)
-    _say_policy(view, is_json=is_json)
+    _say_policy(_noted(view), is_json=is_json)
 
 
 def _say_policy(theme: ThemeView, *, is_json: bool) -> None:
@@ -183,7 +191,7 @@ def pause(client: Client, *, theme: int, is_json: bool) -> None:
     Example:
       ritornello themes pause ship
     """
-    _say(client.pause_theme(theme), is_json=is_json)
+    _say(_noted(client.pause_theme(theme)), is_json=is_json)
 
 
 @themes.command()
@@ -196,4 +204,4 @@ def resume(client: Client, *, theme: int, is_json: bool) -> None:
     Example:
       ritornello themes resume ship
     """
-    _say(client.resume_theme(theme), is_json=is_json)
+    _say(_noted(client.resume_theme(theme)), is_json=is_json)
