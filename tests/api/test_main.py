@@ -31,6 +31,7 @@ from ritornello_api.settings import (
 )
 from ritornello_api.settings.kinds import to_text
 from ritornello_api.settings.sources import Found
+from ritornello_api.settings.table import Kind
 from ritornello_api.telemetry import logs
 from ritornello_cluster import Address
 from tests.api.settings.values import values_of
@@ -181,6 +182,24 @@ def test_check_config_lists_all_errors() -> None:
         ["error", "flag --http-bind"],
         ["error", "flag --http-ping-ms"],
     ]
+
+
+@pytest.mark.live
+@pytest.mark.skipif(sys.platform == "darwin", reason="paths of macOS are always in UTF-8")
+def test_check_config_names_a_locale_that_cannot_spell_a_path(tmp_path: Path) -> None:
+    names = [setting.full_name for setting in TABLE if setting.kind is Kind.PATH]
+    file = tmp_path / "ritornello.toml"
+    file.write_text("".join(f'{name} = "café"\n' for name in names), encoding="utf-8")
+    done = subprocess.run(  # noqa: S603
+        [sys.executable, "-m", "ritornello_api", "check-config", "--config", file],
+        env=os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == ExitStatus.SETTINGS
+    for name in names:
+        assert f"{name} is 'caf\\xe9', but the locale's encoding is ascii; set " in done.stderr
 
 
 def test_check_config_warns_of_a_secret_that_others_can_read(tmp_path: Path) -> None:
