@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from importlib import import_module
 from operator import attrgetter
 from pathlib import Path
-from types import ModuleType
+from types import LazyImportType, ModuleType
 
 from ritornello.app.base import AppBase
 from ritornello.runs.lines import one_line
@@ -53,6 +53,9 @@ def find(name: str) -> tuple[str, AppBase]:
     choices = " or ".join(f"{module_name}:{attribute}" for attribute in apps)
 
     if not path:
+        if not apps and LazyImportType in map(type, vars(module).values()):
+            advice = f"If it is a lazy import, name it: {module_name}:app"
+            raise NoAppError(f"{_describe(module)} has no app. {advice}")
         if not apps:
             raise NoAppError(
                 f"{_describe(module)} has no app: create one with `app = ritornello.App()`"
@@ -67,6 +70,8 @@ def find(name: str) -> tuple[str, AppBase]:
     except AttributeError:
         advice = f"; did you mean {choices}?" if choices else ""
         raise NoAppError(f"{_describe(module)} has no {path}{advice}") from None
+    except (Exception, SystemExit) as error:  # from a lazy import
+        raise BrokenModuleError(module_name, error) from error
     if not isinstance(app, AppBase):
         kind = type(app).__name__
         raise NoAppError(
@@ -100,6 +105,8 @@ def _load_module(name: str, argument: str) -> ModuleType:
     directory = str(Path.cwd())
     if sys.path[0] != directory:
         sys.path.insert(0, directory)
+    # With PYTHON_LAZY_IMPORTS=all, a module that only defines handlers would never be imported.
+    sys.set_lazy_imports("normal")
 
     try:
         return import_module(name)

@@ -60,6 +60,16 @@ def test_a_missing_app_is_explained_in_one_line(tmp_path: Path, name: str, messa
     assert str(caught.value).startswith(message.format(here=tmp_path))
 
 
+def test_an_app_can_be_a_lazy_import() -> None:
+    Path("a_shop.py").write_text(SHOP.format(empty="none"))
+    Path("a_lazy_one.py").write_text("lazy from a_shop import app\nlazy from no_shop import broken")
+    with pytest.raises(NoAppError, match="If it is a lazy import, name it: a_lazy_one:app"):
+        find("a_lazy_one")
+    assert find("a_lazy_one:app")[0] == "a_lazy_one:app"
+    with pytest.raises(BrokenModuleError, match="No module named 'no_shop'"):
+        find("a_lazy_one:broken")
+
+
 @pytest.mark.parametrize("text", ["import no_such_module", "f(", "exit(3)", "\n1 / 0"])
 def test_the_traceback_of_a_broken_module_begins_in_the_module(tmp_path: Path, text: str) -> None:
     Path("a_broken_one.py").write_text(text)

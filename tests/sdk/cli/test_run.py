@@ -281,6 +281,45 @@ def test_a_change_in_the_import_path_restarts(program: Program, tmp_path_factory
         assert process.wait(LONG_S) == 0
 
 
+@pytest.mark.parametrize("link", ["prices.py", "prices"])
+def test_a_change_behind_a_link_restarts(program: Program, tmp_path_factory, link):
+    target = tmp_path_factory.mktemp("library") / "__init__.py"
+    target.write_text("f(")
+    program.write(more="import prices")
+    program.file.with_name(link).symlink_to(target if link.endswith(".py") else target.parent)
+    program.file.with_name("dangling.py").symlink_to("nothing.py")
+    with program.run("--reload") as process:
+        wait_for_line(process, "SyntaxError.*; waiting for a change$")
+        target.write_text("")
+        wait_for_line(process, "connected")
+        # Many editors replace the file.
+        target.with_name("draft").write_text("print('replaced', flush=True)")
+        target.with_name("draft").replace(target)
+        wait_for_line(process, "^replaced")
+        process.terminate()
+
+
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS refuses such a name")
+def test_a_file_name_that_is_not_utf_8_does_not_end_the_watching(program: Program):
+    with program.run("--reload") as process:
+        wait_for_line(process, "connected")
+        program.file.with_name(os.fsdecode(b"caf\xe9.txt")).touch()
+        wait_for_line(process, "watching again")
+        # The message comes before the watching.
+        until_sync(lambda: program.write(more="import os; os._exit(9)") or process.poll() == 9)
+
+
+def test_lazy_imports_hide_no_handler(program: Program, monkeypatch):
+    monkeypatch.setenv("PYTHON_LAZY_IMPORTS", "all")
+    program.write(more="import billing")
+    program.file.with_name("billing.py").write_text(
+        "from shop import app\n@app.handler('invoices')\nasync def bill(session): ..."
+    )
+    with program.run() as process:
+        assert "invoices" in wait_for_line(process, "^shop:app runs.*")[0]
+        process.terminate()
+
+
 def test_an_app_may_name_its_own_cluster(program: Program, shell: Shell) -> None:
     program.write(WITH_A_LOOP.replace("App()", f"App({shell.url!r})"))
     address, shell.url = shell.url, "http://127.0.0.1:1"
