@@ -33,6 +33,8 @@ def main() -> int:
                         continue
                     member = archive.extractfile(f"package/{one['source']}")
                     theirs = b"" if member is None else member.read()
+                    if "replace" in one:
+                        theirs = theirs.replace(*map(str.encode, one["replace"]))
                     ours = (VENDOR / one["name"]).read_bytes()
                     is_same = ours == theirs and sha256(ours).hexdigest() == one["sha256"]
                     wrong += not is_same

@@ -1,7 +1,7 @@
 // A dialog that changes many runs or sessions: it counts them, asks for confirmation, keeps a pace,
 // and can be stopped.
 
-import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { pause, retryCause, stopChanges } from "./api.js";
 import { Dialog } from "./dialogs.js";
 import { Failure, announce } from "./parts.js";
@@ -41,7 +41,7 @@ export function Bulk({ act: { verb, text, done, isDangerous, word, missing }, no
   const isClosed = useRef(false);
   const { step, sum, error, all = 0 } = state;
 
-  useEffect(() => {
+  useLayoutEffect(() => {
     readAll(sum, true);
     // After Stop, a request may still be answered, but it is not retried.
     const unsubscribe = retryCause.subscribe(() => isStopped.current && retryCause.value && stopChanges());

@@ -1,6 +1,6 @@
 // Plots over time, drawn by uPlot, which index.html loads.
 
-import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 
 const HEIGHT = 120;
 const SPAN_S = 600; // minimum width of the time axis
@@ -23,7 +23,8 @@ export function Plot({ title, times, lines, show, isWhole, barS }) {
   const [at, setAt] = useState(null);
   const data = [times, ...lines.map((line) => line.values)];
 
-  useEffect(() => {
+  // The cleanup of `useEffect` would come after the observer has noticed the removal.
+  useLayoutEffect(() => {
     const make = () => {
       plot.current?.destroy();
       plot.current = new uPlot(
