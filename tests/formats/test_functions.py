@@ -103,13 +103,14 @@ async def test_a_run_with_large_values_a_question_and_a_cancellation_continues(
         return found
 
     async with ritornello_server.client() as client:
-        await client.new("book", NEWER[0], key="a", after=0)
+        created = await client.new("book", NEWER[0], key="a", after=0)
         for record in NEWER[1:]:
-            await client.append(("book", "a"), record)
+            await client.append(created.id, record)
         for name, data in MESSAGES.items():
-            await deliver(client, (await client.get(("book", "a"))).id, name, data)
+            await deliver(client, created.id, name, data)
     async with ritornello_server.run(app):
-        assert await (await book.get("a")).result() == [
+        # It may have ended already, and a cancelled run then loses its key.
+        assert await (await book.get(id=created.id)).result() == [
             "hotel",
             "a long contract",
             "yes",
