@@ -127,17 +127,20 @@ class WorkerShell(Generic[A]):
         worker._is_held_back = not is_declared
 
         # Only now, because a worker that the cluster refuses must not change a theme's limits.
-        if without_room := await send_limits(client, served, lambda: self._is_stopped):
-            worker._held_back_themes = frozenset(work.theme for work in without_room)
-            self._capacity_wait = client._core.run(
-                partial(wait_for_room, client, without_room, worker)
-            )
+        await self._send_limits(worker, client)
 
         # In a test, only the test's clock counts.
         presence.keep(is_due=not is_declared, has_timer=self._parts.test_environment is None)
         if self._parts.test_environment is None:
             self._ctrl_c = CtrlC(client._core, worker)
             self._watching = client._core.run(partial(watch_batches, client, self._parts.served))
+
+    async def _send_limits(self, worker: AnyWorker, client: Client) -> None:
+        if without_room := await send_limits(client, self._parts.served, lambda: self._is_stopped):
+            worker._held_back_themes = frozenset(work.theme for work in without_room)
+            self._capacity_wait = client._core.run(
+                partial(wait_for_room, client, without_room, worker)
+            )
         if self._prepare is not None:
             self._prepare(worker)
         if self._is_stopped:
