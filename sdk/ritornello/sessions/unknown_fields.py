@@ -4,23 +4,17 @@ An object keeps them if it has the same place and class. An element of a list ha
 it keeps them only if it is unchanged.
 """
 
+from codecs import BOM_UTF8
 from collections import defaultdict, deque
 from collections.abc import Mapping
 from typing import Any, NamedTuple
-
-import msgspec
 
 from ritornello.values.changes import _ABSENT, _item, _names_by_key, _pairs, dropped_fields
 from ritornello.values.data import PayloadType
 from ritornello.values.encoding import NotKept
 from ritornello.values.kinds import Kind, fields_in
-from ritornello.values.unset import UNSET_MARK
+from ritornello.values.unset import decode_with_marks, decode_without_unset, write_with_marks
 from ritornello.values.writers import write
-
-_decode = msgspec.json.Decoder(float_hook=msgspec.Raw).decode  # keeps all digits
-# The mark of an unset field is white space, which survives decoding only in its key.
-_MARK = b'":' + UNSET_MARK
-_MARK_IN_KEY = b'\\u0000unset":'
 
 
 class _Part(NamedTuple):
@@ -33,10 +27,10 @@ def with_unknown_fields(chunk: bytes, stored: bytes, payload_type: PayloadType) 
     if not payload_type.unknown_fields(stored):
         return chunk
 
-    old = _Part(_decode(stored.decode("utf-8-sig")), payload_type.read(stored))
-    new = _Part(_decode(chunk.replace(_MARK, _MARK_IN_KEY)), payload_type.read(chunk))
+    old = _Part(decode_without_unset(stored.removeprefix(BOM_UTF8)), payload_type.read(stored))
+    new = _Part(decode_with_marks(chunk), payload_type.read(chunk))
     _carry_over(old, new, payload_type.kind)
-    merged = write(new.plain).replace(_MARK_IN_KEY, _MARK)
+    merged = write_with_marks(new.plain)
     # A validator may read a field that its class does not declare, such as an old name.
     return merged if write(payload_type.read(merged)) == write(new.value) else chunk
 

@@ -12,7 +12,7 @@ from ritornello.values.decimals import (
 )
 from ritornello.values.kinds import Kind, class_of, is_pydantic_class, parts_of, remembered
 from ritornello.values.readers import Json, Reader, has_pydantic_marks, reader_of
-from ritornello.values.unset import unset_marked, without_marks
+from ritornello.values.unset import UNSET_MARK, read_leaving_unset
 
 
 @remembered
@@ -40,12 +40,10 @@ class _Exact:
         self._has_decimals = Decimal in map(class_of, parts_of(kind))
 
     def decode(self, data: Json) -> Any:  # noqa: ANN401 - any value
-        marked = bytes(data)
-        json = without_marks(marked)
-        has_marks = len(json) < len(marked)
+        json = bytes(data)
+        return read_leaving_unset(json, self._read) if UNSET_MARK in json else self._read(json)
+
+    def _read(self, json: bytes) -> Any:  # noqa: ANN401 - any value
         if self._has_decimals:
             json = with_decimals_as_text(json, self._kind, self._parse)
-        value = self._decode(json)
-        if has_marks:
-            unset_marked(value, marked)
-        return value
+        return self._decode(json)

@@ -4,10 +4,10 @@ The reader may have another default, or no class at all, so the value is written
 `UNSET_MARK`. That is white space, which all other JSON parsers skip.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from types import NoneType
+from itertools import repeat
 from typing import Any, Literal, NamedTuple
 
 import msgspec
@@ -18,25 +18,24 @@ from ritornello.values.kinds import (
     class_of,
     fields_in,
     is_model,
-    members_of,
     parts_of,
 )
 from ritornello.values.writers import dump, key_of, write
 
 UNSET_MARK = b"\t \t"
 _MARKED_KEY_END = b'":' + UNSET_MARK
+# The mark is white space, which survives decoding only in its key.
+_KEY_SUFFIX = "\0unset"
+_SUFFIXED_KEY_END = b'\\u0000unset":'
+
+_decode = msgspec.json.Decoder(float_hook=msgspec.Raw).decode  # keeps all digits
 
 
 def _dump_marking_unset(value: Any) -> Any:  # noqa: ANN401 - a hook of msgspec
     dumped = dump(value)
     with suppress(Exception):  # a user's class may raise anything
         for model, name, fields, key in _defaults_in(value, dumped):
-            if name in model.__pydantic_fields_set__ or key not in fields:
-                continue
-            owner: Kind = type(model)
-            if fields[key] is None and name in _layout_of(owner).never_none:
-                del fields[key]
-            else:
+            if name not in model.__pydantic_fields_set__ and key in fields:
                 fields[key] = msgspec.Raw(UNSET_MARK + write(fields[key]))
     return dumped
 
@@ -48,13 +47,53 @@ def without_marks(json: bytes) -> bytes:
     return json.replace(_MARKED_KEY_END, b'":')
 
 
-def unset_marked(value: object, json: bytes) -> None:
-    """Unset each field of a value that has a mark in the JSON from which it was read."""
-    with suppress(Exception):  # a user's class may raise anything
-        plain = msgspec.json.decode(json.replace(_MARKED_KEY_END, b' unset":'))
-        for model, name, fields, key in _defaults_in(value, plain):
-            if f"{key} unset" in fields:
-                model.__pydantic_fields_set__.discard(name)
+def decode_with_marks(json: bytes) -> Any:  # noqa: ANN401 - any JSON
+    """Plain values, in which the key of each unset field has a suffix."""
+    return _decode(json.replace(_MARKED_KEY_END, _SUFFIXED_KEY_END))
+
+
+def write_with_marks(plain: object) -> bytes:
+    """Undo `decode_with_marks`."""
+    return write(plain).replace(_SUFFIXED_KEY_END, _MARKED_KEY_END)
+
+
+def decode_without_unset(json: bytes) -> Any:  # noqa: ANN401 - any JSON
+    return _without_defaults(decode_with_marks(json), _decode(json))
+
+
+def read_leaving_unset(json: bytes, decode: Callable[[bytes], Any]) -> Any:  # noqa: ANN401 - any value
+    """Read JSON without the unset fields whose values are the reader's defaults.
+
+    So validators see what they saw in the writer: Pydantic does not validate a default.
+    """
+    try:
+        bare = decode_without_unset(json)
+        value = decode(write(bare))
+        if write_marking_unset(value) == json:  # the usual case, which saves the search
+            return value
+        needed = _without_defaults(decode_with_marks(json), _decode(write(value)))
+    except Exception:  # noqa: BLE001 - the reader may require such a field
+        return decode(without_marks(json))
+    return value if needed == bare else decode(write(needed))
+
+
+def _without_defaults(stored: Any, known: Any) -> Any:  # noqa: ANN401 - any JSON
+    """Leave out each unset field whose value `known` has in the same place."""
+    if type(stored) is list:
+        is_alike = type(known) is list and len(known) == len(stored)
+        return [*map(_without_defaults, stored, known if is_alike else repeat(None))]
+    if type(stored) is not dict:
+        return stored
+
+    known_fields = known if type(known) is dict else {}
+    fields = {}
+    for key, part in stored.items():
+        name = key.removesuffix(_KEY_SUFFIX)
+        if name == key:
+            fields[name] = _without_defaults(part, known_fields.get(name))
+        elif name not in known_fields or known_fields[name] != part:
+            fields[name] = _without_defaults(part, None)
+    return fields
 
 
 class _Layout(NamedTuple):
@@ -62,12 +101,11 @@ class _Layout(NamedTuple):
 
     defaults: list[tuple[str, str, object]]  # name, key and default of each field that can be unset
     nested: list[tuple[str, str]]  # name and key of each field that can contain a model
-    never_none: set[str]  # with `name: str = None`, no reader would accept the default
 
 
 @lru_cache(1024)
 def _layout_of(owner: type) -> _Layout:
-    layout = _Layout([], [], set())
+    layout = _Layout([], [])
     is_generic = bool(getattr(owner, "__parameters__", ()))  # a variable may stand for a model
     for name, field in fields_in(owner).items():
         if is_generic or any(is_model(class_of(part)) for part in parts_of(field.kind)):
@@ -76,8 +114,6 @@ def _layout_of(owner: type) -> _Layout:
         is_tag = class_of(info.annotation) is Literal and len(arguments_of(info.annotation)) == 1
         if not (info.is_required() or info.default_factory or is_tag):
             layout.defaults.append((name, key_of(owner, name), info.default))
-        if all(kind not in (NoneType, Any, object) for kind in members_of(info.annotation)):
-            layout.never_none.add(name)
     return layout
 
 
@@ -93,7 +129,7 @@ def _defaults_in(value: Any, plain: Any) -> Iterator[tuple[Any, str, dict[str, A
             yield from _defaults_in(element, plain.get(key, part))
     elif type(plain) is dict:
         owner: Kind = type(value)
-        defaults, nested, _ = _layout_of(owner)
+        defaults, nested = _layout_of(owner)
         for name, key, default in defaults:
             if getattr(value, name) == default:
                 yield value, name, plain, key

@@ -334,6 +334,36 @@ def test_an_unset_field_keeps_its_value_if_a_deployment_changes_the_default() ->
     assert PayloadType(changed, "ship").read(PayloadType(Patch, "ship").write(PATCH)).active
 
 
+def test_validators_do_not_see_unset_fields() -> None:
+    class Contact(pydantic.BaseModel):
+        email: str | None = None
+        phone: str | None = None
+        code: str = pydantic.Field("", min_length=3)
+        language: str = "en"
+        pin: pydantic.SecretStr = pydantic.SecretStr("0000")
+
+        @pydantic.field_validator("email", "phone", "language")
+        @classmethod
+        def upper(cls, text):
+            return text.upper()
+
+        @pydantic.model_validator(mode="after")
+        def check(self):
+            assert len(self.model_fields_set & {"email", "phone"}) == 1
+            return self
+
+    class Newer(Contact):
+        code: str = "new"
+        language: str = "EN"
+
+    sent = Contact(email="a@example.org")
+    assert arrived(list[Contact], [sent]) == [sent]
+
+    chunk = PayloadType(Newer, "ship").write(Newer(phone="1"))
+    older = PayloadType(Contact, "ship").read(chunk)
+    assert (older.code, older.language, older.email) == ("new", "EN", None)
+
+
 def test_a_default_of_none_that_its_type_forbids_stays_unset() -> None:
     class Update(pydantic.BaseModel):
         name: str = None
