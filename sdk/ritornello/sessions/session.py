@@ -97,7 +97,8 @@ class Session(HeldSession):
         `shutdown`. The history keeps the cause and the reason.
 
         After `receive`, the session waits for its next message, or until `after` if that is given.
-        To get the same messages again, use the cause `failed`. For `state`, see `Store`.
+        To get the same messages again, use the cause `failed`. With `state`, `after` may be
+        required: see `Store`.
         """
         verdict = Store(after, reason, cause, state=state)
         message = await self._end_with(verdict, timeout)

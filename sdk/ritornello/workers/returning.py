@@ -24,7 +24,7 @@ _log = Log("ritornello.worker")
 
 _REMOVE = Remove()
 _RESULT = "its result"
-_JSON_WORD = re.compile(r"\s*+(?:-?\d[\d.eE+-]*|true|false|null)?\s*")
+_JSON_WORD = re.compile(r"\s*+(?:-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?|true|false|null)?\s*")
 _AMBIGUOUS_TEXT = (
     "its result is text that job.result() would read as a number, a bool or None. Return the "
     "value without Finish, or add its type to the handler's return annotation"

@@ -9,7 +9,7 @@ import pytest
 import ritornello
 import ritornello.sync
 from ritornello import Finish, Store, WorkerOptions
-from ritornello.errors import DeadlineExceeded, Outcome
+from ritornello.errors import DeadlineExceeded, LimitExceeded, Outcome
 from ritornello.limits import Options
 from tests.support.waiting import PATIENCE_S, until
 
@@ -194,3 +194,28 @@ async def test_a_retry_waits_for_its_timed_out_thread(ritornello_server, client,
             released.set()
         assert (await end_of(client, job.id)).phase == "done"
     assert calls.count(False) == 1
+
+
+@pytest.mark.parametrize("text", ["2027-01-10", "1.2.3", "007"])
+def test_text_that_only_looks_like_a_number_is_kept(ritornello_server, text):
+    app = ritornello.sync.App()
+    finish = app.handler("job")(lambda _session, _payload: Finish(text))
+    with ritornello_server.run(app) as running:
+        job = finish.new(1)
+        running.advance(0)
+        assert app.client().get(job.id).phase == "done"
+
+
+def test_another_error_after_a_caught_refusal_is_retried(ritornello_server):
+    app = ritornello.sync.App()
+
+    @app.handler("job")
+    def handle(session, _payload: int) -> int:
+        if session.attempts == 1:
+            with pytest.raises(LimitExceeded):
+                session.store("4000d")
+            raise ConnectionError
+        return session.attempts
+
+    with ritornello_server.run(app):
+        assert handle.new(1).result() == 2

@@ -469,3 +469,22 @@ async def test_conversations_survive_killed_nodes_and_lost_answers(tmp_path):
                 while await has_messages(user):  # noqa: ASYNC110 - there is no event
                     await asyncio.sleep(0.05)
             assert (await client.get(("transcript", user))).data == b"".join(texts) != b""
+
+
+def test_a_slice_that_is_only_tested_is_not_received(ritornello_server):
+    app, handled = ritornello.sync.App(), []
+
+    @app.handler("talk")
+    def talk(session):
+        messages = session.receive()
+        handled.extend(message.name for message in messages[:2])
+        return ritornello.Store(after=0) if messages[2:] else None
+
+    with ritornello_server.run(app) as running:
+        app.client().new("talk", key="k", after="1m")
+        app.client().pause_theme("talk")
+        for name in "abcdef":
+            app.client().send(("talk", "k"), name)
+        app.client().resume_theme("talk")
+        running.advance("2m")
+    assert handled == [*"abcdef"]
