@@ -4,6 +4,7 @@ The state keeps a declaration as the JSON of `Declaration`. Unknown fields are d
 workers of later releases can declare their functions too.
 """
 
+from collections.abc import Collection, Iterable
 from difflib import get_close_matches
 from functools import lru_cache
 from typing import Annotated, Any, Literal, NamedTuple
@@ -12,12 +13,16 @@ import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from ritornello_api.node.gateway import Gateway
-from ritornello_api.schemas.problems import bad_request
+from ritornello_api.schemas.problems import bad_request, refusal
 from ritornello_api.security import Principal
 from ritornello_state.limits import TIME_MAX_MS
 
 _Text = Annotated[str, Meta(max_length=500)]
 _SCHEMA_DEPTH_MAX = 64  # so that no answer is too deep to encode
+_HAS_FUNCTION = (
+    "{0} is a durable function, so a handler would destroy its runs: choose another theme. If the "
+    "function is retired and has no open runs, send DELETE /v1/functions/{0} instead"
+)
 _nearest = lru_cache(64)(get_close_matches)  # matching is slow, and callers repeat their mistakes
 
 
@@ -134,3 +139,12 @@ def _is_deeper(value: object, depth: int) -> bool:
         return False
     inner = value.values() if isinstance(value, dict) else value
     return not depth or any(_is_deeper(child, depth - 1) for child in inner)
+
+
+def refuse_handlers(
+    gateway: Gateway, handled: Iterable[int], declaring: Collection[int] = ()
+) -> None:
+    """Raise `Refusal` if a handler would take a function's runs for jobs."""
+    for theme in handled:
+        if gateway.is_declared(theme) or theme in declaring:
+            raise refusal("theme_conflict", _HAS_FUNCTION.format(gateway.theme_label(theme)))

@@ -121,7 +121,13 @@ class WorkerShell(Generic[A]):
         while not is_declared and not self._is_stopped:
             is_declared = await client._bridge.wait(presence.renew())
             # The server of a new folder is still starting, and its history needs the declaration.
-            if not (has_folder or any(definition.newest.schedule for definition in definitions)):
+            # A handler's limits must wait for it too, because its theme may be a function's.
+            has_handlers = len(served) > len(definitions)
+            if not (
+                has_folder
+                or has_handlers
+                or any(definition.newest.schedule for definition in definitions)
+            ):
                 break  # the worker can connect while its declaration is repeated
         # A run that ends before its function is declared would have no history.
         worker._is_held_back = not is_declared

@@ -91,3 +91,18 @@ async def test_a_typescript_handler_gets_no_run(ritornello_server, http, tmp_pat
     )
     assert output == "theme_conflict\n"
     assert (await http.get(f"/v1/runs/{run['id']}")).json["phase"] == "ready"
+
+
+async def test_a_bare_worker_takes_no_runs(ritornello_server, http):
+    await http.put("/v1/workers/first", json=FUNCTION)
+    run = (await http.post("/v1/functions/ship/runs", json={"check": False})).json
+    async with ritornello.Client(ritornello_server.url) as client:
+        worker = ritornello.Worker(client)
+        worker.handler("ship")(_never_called)
+        with pytest.raises(RequestError, match="ship is a durable function"):
+            await asyncio.wait_for(worker.run(), PATIENCE_S)
+        assert (await client.get(run["id"])).attempts == 0
+
+
+async def _never_called(_session):
+    pytest.fail("the handler has got a run")
