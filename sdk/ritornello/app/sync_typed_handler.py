@@ -64,6 +64,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
 
 
 set_type_of_answer(vars(TypedHandler)["new"], Created)  # a step records its job as this type
+set_type_of_answer(vars(TypedHandler)["new_many"], list[Created])
 
 
 class TypedBatchHandler(TypedHandler[T, Any]):

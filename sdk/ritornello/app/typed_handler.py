@@ -94,6 +94,8 @@ class TypedHandlerBase(CallerBase, MakesHandles, TakesPayload[T]):
         return self._job_class(self._access, self._definition, id, key, **answer)
 
     def _handle_for(self, answer: object, kwargs: Mapping[str, Any]) -> object:
+        if isinstance(answer, list):
+            return [self._handle_for(job, {}) for job in answer]
         if not isinstance(answer, Created):
             return answer
         key = kwargs.get("key")
@@ -335,6 +337,7 @@ class TypedHandler(TypedHandlerBase[T], Generic[T, R]):
 
 
 set_type_of_answer(TypedHandler.new, Created)  # a step records its job as this type
+set_type_of_answer(TypedHandler.new_many, list[Created])
 
 
 class TypedBatchHandler(TypedHandler[T, Any]):

@@ -271,7 +271,8 @@ class Relay:
                 new_checksums.setdefault(key, checksum)
             elif (view := views[key]) is not None:
                 try:
-                    check_repeat(view, checksum, self._definition_of(row).noun, row.function)
+                    noun = self._definition_of(row).noun
+                    run(check_repeat(client, view, checksum, noun, row.function))
                 except KeyConflict as error:
                     self._refuse(row, error)
                     return page[:position]

@@ -8,7 +8,8 @@ from hashlib import blake2b
 
 import msgspec
 
-from .records import Call, call_of
+from .answers import Run
+from .records import Call
 
 _FORMAT = "0002"
 _IN_FORMAT_1 = slice(4, 10)  # the other digits of that format stand for a type and a value
@@ -23,12 +24,11 @@ def arguments_in(call: Call) -> bytes:
     return msgspec.json.encode((call.args, sorted(call.kwargs.items())))
 
 
-def checksum_of_call(first_chunk: bytes) -> str:
-    """The checksum of the input in a run's first chunk. Empty if the chunk does not show it."""
-    call = call_of(first_chunk)
-    if call is None or call.restarted or isinstance(call.args, str):  # large or sealed
+def checksum_of_run(run: Run) -> str:
+    """For a run that has none stored, as from `send(start=…)`. Empty if its input is unknown."""
+    if not isinstance(run.args, list) or run.restarted:  # also if they are large or sealed
         return ""
-    return checksum_of(arguments_in(call))
+    return checksum_of(arguments_in(Call(run.function, run.args, run.kwargs or {})))
 
 
 def why_no_repeat(phase: str, stored: str, checksum: str) -> str:

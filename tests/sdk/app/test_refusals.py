@@ -156,7 +156,7 @@ def test_new_many_refuses_one_model(ritornello_server):
         mail.new_many(Letter(to="ada"))
 
 
-@pytest.mark.parametrize("way", ["new", "new_many", "txn", "outbox", "child", "explicit"])
+@pytest.mark.parametrize("way", ["new", "new_many", "txn", "outbox", "child", "explicit", "many"])
 def test_a_sealed_run_enqueues_a_job_only_explicitly(ritornello_server, way):
     app = ritornello.sync.App(secrets=["00" * 32])
     mail = app.handler("mail", payload=str)(lambda _session, _text: None)
@@ -176,6 +176,9 @@ def test_a_sealed_run_enqueues_a_job_only_explicitly(ritornello_server, way):
     def pay(card: str) -> None:
         if way == "explicit":
             app.step(mail.new, card, after="1h")
+        elif way == "many":
+            (job,) = app.step(mail.new_many, [card], after="1h")
+            assert job.created
         elif way == "child":
             mail.new(card, after="1h")
         else:
@@ -183,9 +186,10 @@ def test_a_sealed_run_enqueues_a_job_only_explicitly(ritornello_server, way):
 
     with ritornello_server.run(app):
         run = pay.start("4242")
-        if way == "explicit":
+        is_allowed = way in {"explicit", "many"}
+        if is_allowed:
             run.result()
         else:
             with pytest.raises(RunParked, match=r"use app\.step\(<lambda>\.new"):
                 run.result()
-        assert jobs_of(app) == (way == "explicit")
+        assert jobs_of(app) == is_allowed

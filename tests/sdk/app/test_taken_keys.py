@@ -167,16 +167,17 @@ def test_a_job_without_a_checksum_is_no_repeat(ritornello_server):
         assert not shop.job.new(7, key="typed").created
 
 
-def test_a_run_that_a_message_has_begun_is_compared_while_it_is_open(ritornello_server):
+def test_a_run_that_a_message_has_begun_is_compared(ritornello_server):
     app = ritornello.sync.App()
 
     @app.function
     def run(_cents: int) -> None:
-        app.receive("never")
+        app.receive("hello")
 
     shop = Shop(ritornello_server)
     with ritornello_server.run(app):
         run.send("k", "hello", start=(100,))
+        run.get("k").result()
         for start in (shop.over_http, lambda cents: run.start(cents, key="k").created):
             assert outcome_of(lambda: start(100)) == "repeat"  # noqa: B023
             assert outcome_of(lambda: start(900)) == "conflict"  # noqa: B023

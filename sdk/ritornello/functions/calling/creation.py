@@ -197,7 +197,9 @@ class Start:
                 if first.key and (not job.created or make(job.id, first.key) in started)
             ]
             with _partly_applied(if_any=any(job.created for job in outcomes) and not self.is_one):
-                await self._compare(repeats)
+                found = await self._compare(repeats)
+                if self._on_conflict == "compare" and (gone := {id for id, _ in repeats} - found):
+                    raise _just_ended(min(gone))  # the step's next attempt gets the key
             return outcomes[0].id if self.is_one else _pack_ids([job.id for job in outcomes])
 
         name = ("new" if function is None else "start") + ("" if self.is_one else "_many")
@@ -313,8 +315,7 @@ class Start:
             found = await self._compare([(jobs[at].id, firsts[at]) for at in unknown])
             gone = [at for at in unknown if jobs[at].id not in found]
             if gone and self.idempotency_key is not None:  # a repeat would get the same response
-                detail = f"job {jobs[0].id} had this key, and has ended: use a new idempotency_key"
-                raise key_conflict(detail, jobs[0].id, "done")
+                raise _just_ended(jobs[0].id)
 
             for at, job in zip(gone, await self._create([firsts[at] for at in gone]), strict=True):
                 jobs[at] = job
@@ -334,7 +335,8 @@ class Start:
             views = await read_all([(client, target) for target, _ in page])
             for view, (_, first) in zip(views, page, strict=True):
                 if view is not None:
-                    check_repeat(view, self._checksum_of(first), definition.noun, definition.name)
+                    checksum = self._checksum_of(first)
+                    await check_repeat(client, view, checksum, definition.noun, definition.name)
                     ids.add(view.id)
         return ids
 
@@ -494,6 +496,10 @@ def _partly_applied(*, if_any: bool) -> Iterator[None]:
             if isinstance(error, RequestError):
                 error.fields["outcome"] = Outcome.UNKNOWN.value
         raise
+
+
+def _just_ended(id: str) -> KeyConflict:
+    return key_conflict(f"job {id} had this key, and is gone: its input is unknown", id, "done")
 
 
 def _with_calls(firsts: list[First], change: Callable[[Call], Call]) -> list[First]:

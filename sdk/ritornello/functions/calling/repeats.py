@@ -1,17 +1,20 @@
 """Refuses a start whose key belongs to a job that it does not repeat."""
 
+from contextlib import suppress
 from typing import Literal, get_args
 
-from ritornello.errors import KeyConflict, Outcome
+from ritornello.errors import KeyConflict, Outcome, SessionNotFound
+from ritornello.functions.backend.routes import Answer, Routes, path_of
 from ritornello.functions.values.sealing import Seal
 from ritornello.models import SessionView
 from ritornello.runs.records import CANCEL, Call
 from ritornello.runs.repeats import (
     arguments_in,
     checksum_of,
-    checksum_of_call,
+    checksum_of_run,
     why_no_repeat,
 )
+from ritornello.sessions.client import Client
 
 StartConflict = Literal["compare", "return_existing"]
 
@@ -32,11 +35,14 @@ def input_checksum(key: str | None, call: Call | bytes, seal: Seal | None) -> st
     return checksum_of(data if seal is None else seal.hashed("input", key, data))
 
 
-def check_repeat(view: SessionView, checksum: str, noun: str, name: str) -> None:
+async def check_repeat(
+    client: Client, view: SessionView, checksum: str, noun: str, name: str
+) -> None:
     """Raise `KeyConflict` unless a start with this checksum repeats the job in `view`."""
     stored = view.checksum
-    if not stored and noun == "run" and view.phase != "done" and view.chunks:
-        stored = checksum_of_call(view.chunks[0])  # `send(start=…)` sends no checksum
+    if not stored and noun == "run":
+        with suppress(SessionNotFound):
+            stored = checksum_of_run(await Routes(client).get(path_of(view.id), Answer))
     why = why_no_repeat(view.phase, stored, checksum)
     if not why:
         return

@@ -152,7 +152,8 @@ def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
     options["checksum"] = checksum = input_checksum(key, call, seal)
     session = run(routes.client._once(build.new(function, chunk, key=key, **options), None))
     if not session.created and fields.get("on_conflict") != "return_existing":
-        check_repeat(run(routes.client.get(session.id)), checksum, "run", function)
+        view = run(routes.client.get(session.id))
+        run(check_repeat(routes.client, view, checksum, "run", function))
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
     return Raw(msgspec.json.encode(answer | {"created": session.created}))
