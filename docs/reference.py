@@ -38,7 +38,7 @@ _OPTION_GROUPS = {
         "in_order",
     ),
     "Cancellation": ("cancel_children", "deadline"),
-    "Stored data": ("history", "keep_steps", "sealed"),
+    "Stored data": ("history", "keep_steps", "errors", "sealed"),
 }
 _BEFORE_OPTIONS = "def function(\n    *,\n"
 

@@ -41,7 +41,8 @@ from ritornello.functions.core.interruptions import Later
 from ritornello.functions.event_loop.tasks import TaskActivation
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.context import current, current_step, refuse
-from ritornello.functions.values.final import error_of, mark_final, raised_of, summary_of
+from ritornello.functions.values.final import error_of, mark_final, raised_of
+from ritornello.functions.values.stored_errors import summary_of
 from ritornello.runs.records import Raised
 from ritornello.verdicts import Park
 
@@ -322,7 +323,7 @@ def _in_step() -> Iterator[None]:
         if _is_hopeless(error):
             mark_final(error)  # the error stays final even if a hook catches it
         elif seconds := _retry_after_s(error):
-            raise Later(seconds, summary_of(error)) from error
+            raise Later(seconds, summary_of(error, "type")) from error
         raise
 
 

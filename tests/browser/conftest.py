@@ -57,7 +57,7 @@ async def caller(running: Running) -> AsyncIterator[Client]:
 
 @pytest.fixture
 def app(running: Running) -> ritornello.App:
-    return ritornello.App(running.url)
+    return ritornello.App(running.url, errors="message")
 
 
 @pytest.fixture

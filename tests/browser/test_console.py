@@ -20,7 +20,7 @@ async def test_a_parked_order_can_be_unparked_while_a_node_restarts(
     cluster: LocalCluster, page: Page
 ) -> None:
     is_open = False
-    app = ritornello.App(cluster.urls)
+    app = ritornello.App(cluster.urls, errors="message")
 
     async def label_for(order: str) -> str:
         if not is_open:

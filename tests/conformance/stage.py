@@ -88,7 +88,7 @@ class Stage:
     @asynccontextmanager
     async def serving(self, directory: Path) -> AsyncIterator[Running]:
         async with server(directory) as running:
-            self.url, app = running.url, App(running.url)
+            self.url, app = running.url, App(running.url, errors="message")
             for state in STATES:
                 self._define(app, state)
             async with working(app):

@@ -3,7 +3,6 @@
 import http.client
 import json
 import time
-from dataclasses import dataclass
 from itertools import product
 
 import aiohttp
@@ -14,7 +13,6 @@ import requests
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from ritornello.functions.values.final import error_of, raised_of, with_shapes
 from ritornello.runs.masking import mask_credentials
 
 TOKEN = "aBcD3fGh" * 3
@@ -190,12 +188,6 @@ def test_a_long_text_takes_linear_time(part):
     assert time.process_time() - started < 10
 
 
-def test_a_secret_field_in_an_argument_is_masked():
-    raised = raised_of(ValueError({"password": "s3", "user": "app"}, ("password", "email")))
-    assert "s3" not in raised.text
-    assert raised.args == [{"password": "***", "user": "app"}, ["password", "email"]]
-
-
 @pytest.mark.parametrize("url", [f"hooks.example/services/{TOKEN}", f"/services/{TOKEN}"])
 def test_a_url_without_a_scheme_is_masked(url):
     with pytest.raises(requests.exceptions.MissingSchema, match=TOKEN) as rejected:
@@ -229,43 +221,6 @@ def test_headers_are_masked_as_libraries_print_them(name):
 
     assert all(TOKEN in text for text in texts)
     assert [text for text in map(mask_credentials, texts) if TOKEN in text] == []
-
-
-def test_a_header_in_an_attribute_is_masked():
-    error = ConnectionError()
-    vars(error).update(authorization="A-17", headers={"Authorization": "s3", "Host": "h"})
-    masked = {"Authorization": "***", "Host": "h"}
-    assert raised_of(error).vars == {"authorization": "A-17", "headers": masked}
-
-
-@pytest.mark.parametrize("pair", [tuple, list])
-def test_headers_in_pairs_are_masked(pair):
-    headers = [pair(("Authorization", "Token s3")), pair(("Host", "h"))]
-    error = ValueError(headers, ["cookie", "milk"])
-    vars(error).update(headers=headers, raw=[pair((b"cookie", b"s3"))])
-    raised = raised_of(error)
-
-    masked = [["Authorization", "***"], ["Host", "h"]]
-    assert "s3" not in raised.text
-    assert raised.args == [masked, ["cookie", "milk"]]
-    assert raised.vars == {"headers": masked, "raw": [["Y29va2ll", "Kioq"]]}  # `***` in Base64
-
-
-@dataclass
-class Attempt:
-    url: str
-
-
-class Refused(Exception):
-    attempts: tuple[Attempt]
-
-
-def test_a_recorded_error_is_masked_and_keeps_the_types_of_its_attributes():
-    error = Refused("/a?key=s3", 7)
-    vars(error).update(output=b"\xff /a?key=s3", attempts=(Attempt("/a?key=s3"),))
-    back = error_of(with_shapes(raised_of(error), error), Refused)
-    assert (type(back), back.args) == (Refused, ("/a?key=***", 7))
-    assert vars(back) == {"output": b"\xff /a?key=***", "attempts": (Attempt("/a?key=***"),)}
 
 
 @pytest.mark.parametrize(

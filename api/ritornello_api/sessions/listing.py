@@ -21,6 +21,7 @@ from ritornello_api.node.readonly import Session, State, Theme
 from ritornello_api.node.views import view_of
 from ritornello_api.schemas.identifiers import key_text
 from ritornello_api.schemas.responses import SessionView
+from ritornello_runs.causes import HANDLER_ERROR
 from ritornello_runs.failures import shown_length
 from ritornello_runs.records import CONTINUES_LATER
 from ritornello_state import Cause, Phase
@@ -38,7 +39,6 @@ PAGE_BYTES = 1 << 20  # approximate maximum size of a page
 _VIEW_BYTES = 300  # rough encoded size of a session
 _ENTRY_BYTES = 100  # rough encoded size of each history entry
 
-_HANDLER_ERROR = re.compile(r"[\w.<>]+ at [^:]+:\d+")  # such as `KeyError at notify.py:41`
 _LINE_AT_END = re.compile(r":\d+$")
 
 
@@ -117,7 +117,7 @@ def _has_reason(reason: str, sought: str) -> bool:
     if sought not in reason:
         return False
     # Other reasons are free text, in which programs rely on plain substrings.
-    if _LINE_AT_END.search(sought) and _HANDLER_ERROR.fullmatch(reason):
+    if _LINE_AT_END.search(sought) and HANDLER_ERROR.fullmatch(reason):
         return reason.endswith(sought)
     return True
 

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable, Mapping
 from functools import cached_property
-from typing import Any, Literal, get_args
+from typing import Any
 
 from ritornello import limits
 from ritornello.app.payloads import accepts_none, result_type_of, with_payload
@@ -12,13 +12,12 @@ from ritornello.common.times import duration_of
 from ritornello.fields import Seconds, Theme, theme_of
 from ritornello.functions.backend.access import Access
 from ritornello.functions.job_definition import JobDefinition
-from ritornello.functions.options import choice_of, defaults_of, refuse_unknown
+from ritornello.functions.options import defaults_of, refuse_unknown
+from ritornello.functions.values.stored_errors import Errors
 from ritornello.models import PolicyChanges
 from ritornello.values.data import PayloadType
 from ritornello.workers.batches.collector import Batching
 from ritornello.workers.returning import Keeping
-
-Errors = Literal["type", "place", "message"]  # how much a handler's failures reveal
 
 _DAY_MS = 86_400_000
 
@@ -35,7 +34,7 @@ class HandlerDefinition(JobDefinition):
         theme: Theme,
         timeout_s: float | None,
         defaults: Mapping[str, int | str],
-        errors: Errors | None = None,
+        errors: Errors,
         payload_type: PayloadType | None = None,
         batching: Batching | None = None,
         keep_s: float | None = None,
@@ -58,7 +57,7 @@ class HandlerDefinition(JobDefinition):
         self.timeout_s = timeout_s
         self._keep_s = keep_s
         self.defaults = defaults  # of the theme's policy
-        self.errors: Errors = errors or ("type" if payload_type is None else "place")
+        self.errors = errors
 
         self.is_async = inspect.iscoroutinefunction(call)
         self.package = str(getattr(call, "__module__", "")).partition(".")[0]
@@ -153,12 +152,6 @@ def check_concurrency(concurrency: object) -> None:
         raise ValueError(
             f"concurrency is {concurrency!r}; it must be a number from 1 to {limits.COUNT_MAX}"
         )
-
-
-def check_errors(errors: Errors | None) -> None:
-    """Check the option `errors` of `App.handler`. Raises ValueError."""
-    if errors is not None:
-        choice_of("errors", errors, get_args(Errors))
 
 
 def policy_defaults_of(settings: Mapping[str, object]) -> dict[str, int | str]:

@@ -17,7 +17,7 @@ from ritornello.functions.backend.declared import declared_functions, is_schedul
 from ritornello.functions.backend.kept_steps import theme_of_steps
 from ritornello.functions.backend.large_values import each_session
 from ritornello.functions.backend.needed_secrets import mail_and_values, needed_for
-from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.stored_errors import summary_of
 from ritornello.models import SessionView
 from ritornello.outbox.relay_scheduler import RelayScheduler
 from ritornello.outbox.rows import TABLE
@@ -86,7 +86,7 @@ class SecretsCheck:
         try:
             rows = relay_scheduler.rows()
         except Exception as error:  # noqa: BLE001 - each database driver has its own errors
-            why = summary_of(error).partition("\n")[0]
+            why = summary_of(error, "message")
             searched.problems.append(Problem(id=TABLE, key=None, is_certain=False, why=why))
             return searched
 

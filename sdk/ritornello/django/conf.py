@@ -11,6 +11,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from ritornello.app.base import AppBase
+from ritornello.functions.options import errors_of
 from ritornello.functions.steps import is_on
 from ritornello.functions.values.secrets import Secrets
 from ritornello.limits import Options
@@ -29,6 +30,7 @@ _ARGUMENTS = {
     "SECRETS": "secrets",
     "SEALED": "sealed",
     "GUARD": "guard",
+    "ERRORS": "errors",
 }
 _KEYS = (*_ARGUMENTS, "APP", "HOOKS", "IMPORTS", "OUTBOXES")
 
@@ -79,6 +81,8 @@ def project_app() -> App:
     for key in ("SEALED", "GUARD"):
         with _key(key):
             is_on(arguments.get(key), "it", default=True)
+    with _key("ERRORS"):
+        errors_of(arguments.get("ERRORS"))
     with _key("LARGE_VALUES"):
         return App(**{_ARGUMENTS[key]: value for key, value in arguments.items()})
 

@@ -36,12 +36,12 @@ from ritornello.functions.execution.leaks import (
 from ritornello.functions.needs import hand_back_for
 from ritornello.functions.options import attempts_of, delays_of, refuse_renamed, timeout_of
 from ritornello.functions.schedules.times import Schedule
-from ritornello.functions.values.final import checked, first_error, is_final, mark_final, summary_of
+from ritornello.functions.values.final import checked, first_error, is_final, mark_final
+from ritornello.functions.values.stored_errors import as_own, summary_of, trace_of
 from ritornello.functions.views import status_of
 from ritornello.limits import PAUSE_MAX_MS, PAUSE_MS
 from ritornello.models import SessionView
 from ritornello.runs.failures import all_failures
-from ritornello.runs.masking import mask_credentials
 from ritornello.runs.records import Call
 from ritornello.sessions.bridge import run
 from ritornello.sessions.calls import session_of
@@ -58,6 +58,7 @@ __all__ = [
     "QueuedTask",
     "Schedule",
     "allow_redefinition",
+    "as_own",
     "attempts_of",
     "blocking_access",
     "checked",
@@ -69,7 +70,6 @@ __all__ = [
     "is_in_function",
     "make_queue",
     "mark_final",
-    "mask_credentials",
     "outside_of_run",
     "refuse_renamed",
     "step_key",
@@ -208,6 +208,10 @@ class HeldRun:
         """Publish a value. Unlike `App.publish`, this is no step."""
         with within(None):
             await self._run_backend.publish(name, data)
+
+    def trace_of(self, error: BaseException, chars_max: int) -> str:
+        """The traceback that may be stored, by the queue's option `errors`."""
+        return trace_of(error, self._definition.errors, chars_max)
 
     def is_last_failure(self, error: Exception) -> bool:
         """Whether no attempt follows this error."""

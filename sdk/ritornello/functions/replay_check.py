@@ -29,7 +29,7 @@ from ritornello.functions.execution.activation import Activation
 from ritornello.functions.execution.blocking import ThreadActivation
 from ritornello.functions.execution.context import current
 from ritornello.functions.execution.effects import watch_databases, watch_sends
-from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.stored_errors import summary_of
 from ritornello.models import SessionView
 from ritornello.sessions.bridge import run
 from ritornello.values.encoding import encode
@@ -155,7 +155,7 @@ def _obstacle(activation: Activation, report: Report) -> Obstacle | None:
     if end is not None:
         return Obstacle(end.what if isinstance(end, Diverged) else str(end), is_certain=True)
     if report.error is not None:
-        return Obstacle(summary_of(report.error))
+        return Obstacle(summary_of(report.error, "message"))
 
     # The function has returned. A worker would now store the result, so it must fit its type.
     if activation.journal.call.at is None and not report.is_cancelled and not report.restarts:

@@ -8,6 +8,7 @@ from msgspec import UNSET, Struct
 from ritornello.errors import RunParked
 from ritornello.models import SessionMessage, SessionView
 from ritornello.runs.answers import Run, RunPhase, Step
+from ritornello.runs.causes import type_and_text
 from ritornello.runs.records import error_in
 from ritornello.runs.status import OpenRun
 from ritornello.values.messages import read_message
@@ -23,7 +24,7 @@ class GivenUp(Struct, frozen=True):
     key: str | None = None
     group: str = ""
     error_type: str = ""  # the name of the error's class; empty if no error was the cause
-    error_text: str = ""  # the first line of the error, or else the reason; up to 256 characters
+    error_text: str = ""  # the stored message (see `errors`) or the reason; up to 256 characters
     step: str = ""  # the failed step, unless its error is final or a `Park`
     failures: int = 0  # consecutive
 
@@ -138,5 +139,5 @@ def parked_error(run: str, view: SessionView) -> RunParked:
         summary = "" if note is None or note.trouble is None else note.trouble.error
         last = error_in(reason)
         if summary and summary[:_REASON_CHARS] == last[:_REASON_CHARS]:  # a reason may be cut short
-            error.error_type, _, error.error_text = summary.partition(": ")
+            error.error_type, error.error_text = type_and_text(summary)
     return error

@@ -1,4 +1,4 @@
-"""Masks the credentials in an error's URLs, DSNs, headers and fields, before it is stored."""
+"""Masks credentials in texts that are stored on request: reasons, and `errors="message"`."""
 
 import re
 
@@ -34,12 +34,10 @@ _RANDOM = re.compile("[a-z0-9]{20}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}",
 
 _HEADER_END = r"(?i:-token|-secret|(?:api|access|auth|secret|subscription)-key|apikey)"
 _HEADER = rf"(?:(?i:authorization|cookie)|{_HEADER_END})"
-_HEADER_NAME = re.compile(rf"[\w-]{{0,64}}{_HEADER}")
 # The end of a secret's name in a dict, in JSON or in a `repr`
 _LOGIN_FIELD = r"(?i:passw(?:or)?d(?:[0-9]|_?confirm(?:ation)?)?|passphrase|pwd)"
 _SERVICE_FIELD = r"(?i:secret|token|(?:api|access|auth|private|secret)[_-]?key)"
 _FIELD = rf"(?:{_LOGIN_FIELD}|{_SERVICE_FIELD})"
-_KEY_NAME = re.compile(rf"(?:{_HEADER}|{_FIELD})\Z")
 # In an empty query parameter, and in `"token=" + token`, the quote ends a text.
 _KEYWORD = rf"(?<![\w?&])(?!(?<=['\"])\w*+ ?= ?{_QUOTE}[\s,)])\w*{_FIELD} ?= ?"
 # A tuple, or a list in a list. A single list of two words is rarely a header.
@@ -134,21 +132,6 @@ def mask_credentials(text: str) -> str:
         return text
     # An invalid URL may contain spaces, so its parameters can follow anywhere.
     return text[: query.start()] + _PARAMETER.sub(_mask_parameter, text[query.start() :])
-
-
-def is_secret_header(name: object) -> bool:
-    return _HEADER_NAME.fullmatch(_text_of(name)) is not None
-
-
-def is_secret_key(name: object) -> bool:
-    """Whether a dict's key names a secret. In a pair, `password` is often just a field's name."""
-    return _KEY_NAME.search(_text_of(name)) is not None
-
-
-def _text_of(name: object) -> str:
-    if isinstance(name, bytes):
-        return name.decode("latin-1")
-    return name if isinstance(name, str) else ""
 
 
 def _mask_token(long_word: re.Match[str]) -> str:

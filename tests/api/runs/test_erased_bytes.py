@@ -77,7 +77,7 @@ async def test_no_file_backup_log_or_answer_has_an_erased_run(tmp_path: Path) ->
     is_busy, may_end = asyncio.Event(), asyncio.Event()
     async with searched_cluster(tmp_path / "nodes") as nodes:
         cluster = nodes.cluster
-        app = App(cluster.urls[:2], large_values=tmp_path / "large")
+        app = App(cluster.urls[:2], large_values=tmp_path / "large", errors="message")
         order, mail, report = shop(app, secret, is_busy, may_end)
         async with working(app):
             while not [one async for one in report.runs()]:  # noqa: ASYNC110 - until it is declared
@@ -137,7 +137,7 @@ async def test_no_file_backup_log_or_answer_has_an_erased_run(tmp_path: Path) ->
 async def test_an_erasure_by_group_takes_all_that_its_runs_have_begun(tmp_path: Path) -> None:
     marks, other = defaultdict(marker), marker()
     async with searched_cluster(tmp_path) as nodes:
-        app = App(nodes.cluster.urls)
+        app = App(nodes.cluster.urls, errors="message")
 
         @app.function(name="note")
         async def note(text: str) -> str:

@@ -52,7 +52,7 @@ def test_the_option_selects_what_is_stored(errors, is_async, app, ritornello_ser
         app.handler("mail", errors=errors)(look_up)
     view, shown = fail_once(app, ritornello_server)
 
-    reason = "KeyError" if errors in {None, "type"} else f"KeyError at {PLACE}"
+    reason = "KeyError" if errors == "type" else f"KeyError at {PLACE}"
     worker = f"{socket.gethostname()}:{os.getpid()}"
     assert view.history[-1].reason == reason
     assert shown.startswith(f"attempt 1 failed on the worker {worker}: {reason}\n")
@@ -203,5 +203,5 @@ def test_the_verdict_does_not_wait_for_the_traceback(app, ritornello_server):
     with ritornello_server.faults.withhold(5, of="publish") as fault:
         view, shown = fail_once(app, ritornello_server)
         assert fault.happened == 1
-    assert view.history[-1].reason == "KeyError"
+    assert view.history[-1].reason == f"KeyError at {PLACE}"
     assert "in look_up" in shown

@@ -53,7 +53,7 @@ def raising(*errors):
 @pytest.mark.parametrize("group", [False, True])
 def test_it_neither_counts_nor_resets_failures(app, define, ritornello_server, group):
     later = Later(60, "a 429", group=group)
-    define(raising(KeyError(), KeyError(), later, KeyError()), max_attempts=3)
+    define(raising(KeyError(), KeyError(), later, KeyError()), max_attempts=3, errors="type")
     with ritornello_server.run(app) as running:
         id = app.client().new("mail", after=0, group="provider").id
         running.advance("20m")

@@ -26,7 +26,7 @@ def rate(currency: str) -> int:
 @pytest.fixture
 def pay(node: Running, theme: int) -> Iterator[Function[[str], int]]:
     """A function with a running worker. Its runs fail and are parked while `BANK` is closed."""
-    app = App(node.url)
+    app = App(node.url, errors="message")
 
     @app.function(name=f"audit-{theme}")
     def audit() -> None:

@@ -22,7 +22,7 @@ from ritornello.cli.processes import serving
 
 serving.BLOCKED_S = 0.1
 serving.LONG_S = 300
-app = ritornello.sync.App(options=ritornello.Options(close_s=1))
+app = ritornello.sync.App(options=ritornello.Options(close_s=1), errors="message")
 
 def function(on=app, **options):
     return lambda call: on.function(name=call.__name__ + "_THEME", **options)(call)

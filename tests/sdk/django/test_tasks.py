@@ -1,5 +1,6 @@
 """The backend for `django.tasks`."""
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -17,6 +18,7 @@ from ritornello import App
 from ritornello.errors import RunParked
 from tests.sdk.cli.commands import Shell
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, sqlite
+from tests.support.markers import answers_of, marker, places_in
 
 BACKEND = "ritornello.django.tasks.Backend"
 
@@ -247,7 +249,7 @@ def test_an_exception_fails_a_task_until_it_is_unparked(
     assert (result.status, result.attempts, tasks.done) == ("FAILED", 1, ["tea"])
     (error,) = result.errors
     assert error.exception_class is tasks.OutOfStock
-    assert "raise OutOfStock(text)" in error.traceback
+    assert "in note\nOutOfStock\n" in error.traceback
     assert result.finished_at is not None
     assert ("task_finished", "FAILED") in signals
     (logged,) = [one for one in caplog.records if one.name == "django.tasks" and one.exc_info]
@@ -301,13 +303,24 @@ def test_an_unparked_task_continues_with_the_step_that_failed(tasks, worker, rit
     assert tasks.done == ["first", "second", "second"]
 
 
+@pytest.mark.parametrize("errors", [None, "message"])
+def test_a_message_is_stored_only_on_request(errors, shop, tasks, ritornello_server):
+    tasks.broken.add(secret := marker())
+    with with_options(errors=errors), ritornello_server.run(shop.app) as worker:
+        # The task's arguments are stored, so they must not have the marker.
+        result = after(worker, tasks.fail_with_broken.enqueue(), "1d")
+        answers = asyncio.run(answers_of(ritornello_server.url, set()))
+    assert (secret in result.errors[0].traceback) == bool(errors)
+    assert bool(places_in(answers, secret)) == bool(errors)
+
+
 def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
     tasks.broken.add("first")
     result = after(worker, tasks.go_on_after_a_step.enqueue(), "1d")
     assert (result.status, tasks.done) == ("FAILED", ["first"])
     (error,) = result.errors
     assert error.exception_class is RunParked
-    assert "OutOfStock: first" in error.traceback
+    assert "OutOfStock" in error.traceback
 
 
 def test_a_task_can_continue_later(tasks, worker):

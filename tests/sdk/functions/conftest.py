@@ -12,7 +12,8 @@ from tests.sdk.functions.working import RunToEnd
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> ritornello.App:
-    return ritornello.App(ritornello_server.url)
+    """It stores messages, by which many tests tell errors apart. See `test_stored_errors.py`."""
+    return ritornello.App(ritornello_server.url, errors="message")
 
 
 @pytest.fixture

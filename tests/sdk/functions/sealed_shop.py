@@ -19,7 +19,7 @@ class Shop:
     """One deployment. `charges` has the key of each try."""
 
     def __init__(self, secrets, *, sealed=True, charges=None, rate=1) -> None:
-        self.app = app = App(secrets=secrets)
+        self.app = app = App(secrets=secrets, errors="message")
         self.charges = [] if charges is None else charges
 
         def charge(order: dict, amount: Decimal) -> str:

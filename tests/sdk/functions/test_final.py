@@ -89,7 +89,7 @@ def test_a_long_text_is_cut() -> None:
 @pytest.mark.live
 def test_an_error_with_invalid_unicode_is_final_too(ritornello_server, caplog) -> None:
     caplog.set_level("CRITICAL", "ritornello.functions")  # xdist cannot report such a log
-    app, attempts = ritornello.sync.App(), []
+    app, attempts = ritornello.sync.App(errors="message"), []
 
     @app.function(final=ValueError)
     def read() -> None:

@@ -44,7 +44,7 @@ def charge(error: Exception) -> None:
 async def test_each_giving_up_starts_the_function_with_its_cause(
     ritornello_server: LocalServer, error: Exception | None, cause: tuple[str, str, str, int]
 ) -> None:
-    app = ritornello.App()
+    app = ritornello.App(errors="message")
     notify, heard = listening(app)
 
     @app.function(max_attempts=3, final=ValueError, deadline="1d", on_give_up=notify)
@@ -188,7 +188,7 @@ async def test_the_function_gets_the_context_and_the_parent(ritornello_server: L
 async def test_the_run_is_parked_even_if_the_start_is_refused(
     ritornello_server: LocalServer, caplog: pytest.LogCaptureFixture, kind: type
 ) -> None:
-    app = ritornello.App()
+    app = ritornello.App(errors="message")
 
     @app.function
     async def notify(run: kind) -> None: ...  # type: ignore[valid-type]

@@ -1,4 +1,4 @@
-"""Fails in each way with credentials in a URL and a header, and searches three nodes for these."""
+"""Stores the messages of errors that have credentials, and searches three nodes for these."""
 
 import asyncio
 
@@ -11,9 +11,6 @@ from tests.support.markers import marker, places_in, searched_cluster
 pytestmark = pytest.mark.live
 
 
-class Declined(Exception): ...
-
-
 @pytest.mark.timeout(240)
 async def test_no_credential_of_an_error_reaches_a_node(tmp_path):
     secret, host = marker(), marker()
@@ -21,24 +18,22 @@ async def test_no_credential_of_an_error_reaches_a_node(tmp_path):
     causes = asyncio.Queue()
 
     async def request(how: str) -> None:
-        error = {"final": Declined, "park": Park}.get(how, ConnectionError)(f"cannot reach {url}")
+        error = (Park if how == "park" else ConnectionError)(f"cannot reach {url}")
         if how == "later":
             raise Later("1h", reason=str(error))
         if how == "group":
             raise ExceptionGroup(url, [error])
-        if how == "final":
-            vars(error).update(request={"urls": [url]}, output=url.encode())
-            error.add_note(url)
+        error.add_note(url)
         raise error from OSError(f"postgresql://app:{secret}@127.0.0.1/shop")
 
     async with searched_cluster(tmp_path) as nodes:
-        app = App(nodes.cluster.urls)
+        app = App(nodes.cluster.urls, errors="message")
 
         @app.function(name="alarm")
         async def alarm(cause: GivenUp) -> None:
             causes.put_nowait(cause.error_text)
 
-        @app.function(name="call", max_attempts=2, repeat_ms=10, final=Declined, on_give_up=alarm)
+        @app.function(name="call", max_attempts=2, repeat_ms=10, on_give_up=alarm)
         async def call(how: str) -> None:
             step = app.step.options(max_attempts=2, repeat_ms=10) if how == "retried" else app.step
             await step(request, how)
@@ -47,7 +42,7 @@ async def test_no_credential_of_an_error_reaches_a_node(tmp_path):
         async def report() -> None:
             await app.step(request, "error")
 
-        @app.handler("mail", errors="message")
+        @app.handler("mail")
         async def mail(_) -> None:
             causes.put_nowait("handler")
             await request("error")
@@ -55,7 +50,7 @@ async def test_no_credential_of_an_error_reaches_a_node(tmp_path):
         async with working(app), asyncio.timeout(120):
             await app.client().new("mail", b"", after=0)
             await causes.get()
-            for how in ("error", "final", "group", "retried", "park"):
+            for how in ("error", "group", "retried", "park"):
                 await parked(app, await call.start(how))
             await stored(app, await call.start("later"))
             while not [one async for one in report.runs(ended=True)]:  # noqa: ASYNC110

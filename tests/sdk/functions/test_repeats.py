@@ -329,7 +329,11 @@ async def test_a_step_that_has_ended_survives_a_failure_of_another_task(
 async def test_only_the_write_is_repeated_if_the_store_refuses(
     ritornello_server: LocalServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refusals: int
 ) -> None:
-    app, calls, put = ritornello.App(ritornello_server.url, large_values=tmp_path), [], Folder.put
+    app, calls, put = (
+        ritornello.App(ritornello_server.url, large_values=tmp_path, errors="message"),
+        [],
+        Folder.put,
+    )
 
     def refusing(*args: Any) -> None:
         calls.append("put")

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.live
 def test_a_schedule_is_failing_from_a_failure_until_a_success(
     ritornello_server: LocalServer,
 ) -> None:
-    app = ritornello.sync.App()
+    app = ritornello.sync.App(errors="message")
     answers: list[Any] = [None, "x" * 5_000, object(), {"rows": 3}]
 
     @app.function(every="1h", max_attempts=2, missed="skip")

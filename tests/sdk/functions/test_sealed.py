@@ -39,7 +39,7 @@ def test_readers_with_the_secret_see_values_and_others_see_steps(ritornello_serv
 
 @pytest.mark.quick
 def test_the_server_gets_no_value_in_clear(ritornello_server):
-    app, marks = App(secrets=OLD), defaultdict(marker)
+    app, marks = App(secrets=OLD, errors="message"), defaultdict(marker)
 
     def decline() -> None:
         raise Declined(marks["final error"])

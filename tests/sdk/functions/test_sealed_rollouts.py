@@ -30,7 +30,7 @@ class Shop:
     """One deployment. `checkout` gives its card to `pay`, in the way that it is told."""
 
     def __init__(self, *, sealed, of_pay=None, of_checkout=None, is_async=False) -> None:
-        self.app = app = App(secrets=SECRET, sealed=sealed)
+        self.app = app = App(secrets=SECRET, sealed=sealed, errors="message")
 
         @app.function(sealed=of_pay)
         def pay(card: str) -> str:

@@ -37,7 +37,9 @@ async def use_everything(urls, folder: Path, *, sealed: bool) -> tuple[dict[str,
         def carry(self):
             return {"tenant": marks["context"]}
 
-    app = App(urls, large_values=folder / "large", hooks=[Tenants()], secrets=SECRET)
+    app = App(
+        urls, large_values=folder / "large", hooks=[Tenants()], secrets=SECRET, errors="message"
+    )
 
     def function(name, **options):
         return app.function(name=name + "_plain" * (not sealed), sealed=sealed, **options)

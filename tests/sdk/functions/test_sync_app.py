@@ -21,7 +21,7 @@ pytestmark = pytest.mark.live
 
 @pytest.fixture
 def app(ritornello_server: LocalServer) -> App:
-    return App(ritornello_server.url)
+    return App(ritornello_server.url, errors="message")
 
 
 def working(app: App) -> AbstractContextManager[None]:

@@ -39,7 +39,7 @@ class Bank:
 async def test_a_step_is_tried_several_times(
     run_to_end: RunToEnd, failures: int, expected: str, *, kills: bool
 ) -> None:
-    app, bank = ritornello.App(), Bank(*[ConnectionError("closed")] * failures)
+    app, bank = ritornello.App(errors="message"), Bank(*[ConnectionError("closed")] * failures)
     said: list[str] = []
 
     @app.function(max_attempts=1)
@@ -64,7 +64,7 @@ async def test_a_step_is_tried_several_times(
 def test_a_step_is_tried_several_times_without_an_event_loop(
     ritornello_server: LocalServer,
 ) -> None:
-    app, bank = ritornello.sync.App(), Bank(*[ConnectionError("closed")] * 5)
+    app, bank = ritornello.sync.App(errors="message"), Bank(*[ConnectionError("closed")] * 5)
 
     @app.function(final=Declined)
     def pay(cents: int) -> list[str]:

@@ -26,7 +26,7 @@ async def test_a_small_group_does_not_wait_behind_a_large_one(
 
 
 async def test_a_parked_run_expires_into_the_history(ritornello_server: LocalServer) -> None:
-    app, undone = ritornello.App(), list[str]()
+    app, undone = ritornello.App(errors="message"), list[str]()
 
     def charge(order: str) -> None:
         if order == "bad":

@@ -19,10 +19,10 @@ export function troubleOf(session) {
 }
 
 // The name of a session's error. Errors that differ only in numbers have the same name, but two
-// lines of a file are two bugs.
+// lines of a file, or two statuses, are two causes.
 /** @param {Api.SessionView} session */
 export const errorOf = (session) =>
-  reasonOf(troubleOf(session)).replace(/\.py:\d+|(\d+)/g, (place, digits) => (digits ? "…" : place));
+  reasonOf(troubleOf(session)).replace(/\.py:\d+|\((?:HTTP|errno) -?\d+\)|(\d+)/g, (kept, digits) => (digits ? "…" : kept));
 
 // The number of failures since the last success.
 /** @param {Api.SessionView} session */

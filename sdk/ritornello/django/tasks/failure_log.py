@@ -28,10 +28,11 @@ class _OneTraceback(logging.Filter):
         function, key = function_and_key()
         if not is_queue(function) or not isinstance(error, Exception):
             return True
+        summary = summary_of(error, "message")
         if record.name != _OURS:  # Django reports a failure just before we do
-            record.exc_text = summary_of(error)
+            record.exc_text = summary
         elif (count := self._count(key.rpartition("-")[0], first_error(error))) > 1:
-            record.exc_text = f"{summary_of(error)} ({count} times; the first has a traceback)"
+            record.exc_text = f"{summary} ({count} times; the first has a traceback)"
         return True
 
     def _count(self, task: str, error: Exception) -> int:

@@ -21,7 +21,15 @@ from ritornello.functions.for_tasks import (
 
 OF_SCHEDULE = ("cron", "every", "missed", "zone")
 _OF_ATTEMPTS = ("final", "max_attempts", "repeat_cap_ms", "repeat_ms", "timeout")
-_OF_QUEUE = ("history", "keep", "keep_parked_ms", "keep_steps", "max_starts_per_minute", "sealed")
+_OF_QUEUE = (
+    "errors",
+    "history",
+    "keep",
+    "keep_parked_ms",
+    "keep_steps",
+    "max_starts_per_minute",
+    "sealed",
+)
 OF_TASK = (*_OF_ATTEMPTS, *OF_SCHEDULE)
 _OF_BACKEND = (*_OF_ATTEMPTS, *_OF_QUEUE, "tasks")
 _JITTER = 0.1

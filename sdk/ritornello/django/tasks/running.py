@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from traceback import format_exception
 from typing import Any, TypeVar
 
 import msgspec
@@ -41,8 +40,8 @@ from ritornello.functions.for_tasks import (
     ActiveRun,
     HeldRun,
     QueuedTask,
+    as_own,
     mark_final,
-    mask_credentials,
     outside_of_run,
 )
 from ritornello.sessions.bridge import run
@@ -131,7 +130,7 @@ class _Execution:
     async def time_out(self, reason: str) -> None:
         """Tell Django that the last attempt has timed out."""
         await self._read_progress()
-        await self._fail(TimeoutError(reason), is_last=True)
+        await self._fail(as_own(TimeoutError(reason)), is_last=True)
 
     async def work(self, active: ActiveRun, call: Callable[..., Awaitable[Any]]) -> Success | None:
         # After a long `asyncio.sleep`, the run would begin again, and repeat the task's effects.
@@ -196,11 +195,8 @@ class _Execution:
     async def _fail(self, error: BaseException, *, is_last: bool) -> None:
         kind = type(error)
         earlier = self._progress
-        trace = mask_credentials("".join(format_exception(error)))[-_TRACE_CHARS:]
-        failure = Failure(
-            f"{kind.__module__}.{kind.__qualname__}",
-            trace.encode(errors="backslashreplace").decode(),
-        )
+        trace = self._run.trace_of(error, _TRACE_CHARS)
+        failure = Failure(f"{kind.__module__}.{kind.__qualname__}", trace)
         progress = replace(
             earlier,
             failures=(*earlier.failures, failure)[-_FAILURES_MAX:],

@@ -9,8 +9,9 @@ from ritornello.functions.backend.interface import RunBackend
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.activation import Activation
 from ritornello.functions.log import log
-from ritornello.functions.values.final import summary_of
+from ritornello.functions.values.stored_errors import summary_of
 from ritornello.functions.views import GivenUp
+from ritornello.runs.causes import type_and_text
 from ritornello.runs.records import error_in
 from ritornello.verdicts import Park, Remove
 
@@ -33,7 +34,7 @@ async def give_up(
     view = run_backend.view
     failures = run_backend.failures
     if isinstance(why, Exception):
-        kind, _, text = summary_of(why).partition(": ")
+        kind, text = type_and_text(summary_of(why, definition.errors))
     else:  # this attempt has not failed
         kind = ""
         text = error_in(why)

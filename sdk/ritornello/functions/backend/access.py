@@ -15,6 +15,7 @@ from ritornello.functions.backend.stores import Store, stand_in_for
 from ritornello.functions.backend.testing import VirtualTimeTest, in_test, warn_unless_local
 from ritornello.functions.log import handled_session
 from ritornello.functions.values.secrets import Secrets
+from ritornello.functions.values.stored_errors import Errors
 from ritornello.limits import Options
 from ritornello.sessions.client import Client, ClientBase
 from ritornello.transport.core import Token
@@ -34,6 +35,7 @@ class AppBackend:
     secrets: Secrets
     has_guard: bool = True
     is_sealed: bool = False  # the default for its functions
+    errors: Errors = "place"  # the default for its handlers and functions
 
     def __post_init__(self) -> None:
         self.test_environment: VirtualTimeTest | None = None  # set while a test runs the app

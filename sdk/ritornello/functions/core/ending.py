@@ -44,7 +44,8 @@ from ritornello.errors import SecretMissing
 from ritornello.functions.core.divergence import HAND_BACK
 from ritornello.functions.core.interruptions import Later, Unreachable
 from ritornello.functions.core.reports import Misfit, Report
-from ritornello.functions.values.final import is_final, summary_of
+from ritornello.functions.values.final import is_final
+from ritornello.functions.values.stored_errors import Errors, summary_of
 from ritornello.limits import PAUSE_MS
 from ritornello.models import Cause, Policy, SessionView
 from ritornello.runs.choices import Choices
@@ -86,6 +87,7 @@ class Circumstances(Struct):
     final: tuple[type[Exception], ...]
     pause_s: float | None  # the pause before a retry; None if the theme's policy decides
     fits_nobody: bool  # whether it is certain that no worker has code for the run
+    errors: Errors = "place"
     has_cancel: bool = False  # whether the run was cancelled before this attempt
     has_replayed: bool = False  # whether this attempt began with records
     answer: object = None  # the function's return value
@@ -190,7 +192,7 @@ def ending_of(report: Report, run: Circumstances) -> AttemptEnding | Need:
 def _after_failure(
     error: Exception, misfit: Misfit | None, run: Circumstances
 ) -> AttemptEnding | Need:
-    summary = summary_of(error)
+    summary = summary_of(error, run.errors)
     # Other names or another number of arguments are not final: a caller may be deployed first.
     is_hopeless = is_final(error, run.final) or (misfit is Misfit.TYPES and run.fits_nobody)
     is_last = is_hopeless or run.failures >= run.attempts

@@ -8,6 +8,7 @@ from ritornello.errors import SecretMissing
 from ritornello.functions.core.event_scheduler import EventScheduler
 from ritornello.functions.core.interruptions import Cancelled
 from ritornello.functions.core.journal import Diverged, Journal
+from ritornello.functions.values.stored_errors import as_own
 from ritornello.runs.choices import Choices
 from ritornello.verdicts import Park, Store
 
@@ -89,4 +90,4 @@ def unreadable(error: TypeError | SecretMissing, journal: Journal | None) -> Rep
         return Report(error, Misfit.SECRET)
     is_new = journal is not None and not journal.has_operations
     is_wrong_type = isinstance(error.__cause__, ValidationError)
-    return Report(error, Misfit.TYPES if is_new and is_wrong_type else Misfit.CODE)
+    return Report(as_own(error), Misfit.TYPES if is_new and is_wrong_type else Misfit.CODE)

@@ -28,6 +28,7 @@ from ritornello.functions.values.mutations import (
     Contents,
     surroundings_in,
 )
+from ritornello.functions.values.stored_errors import as_own
 from ritornello.runs.checksums import call_key
 from ritornello.runs.records import Record
 from ritornello.verdicts import Park
@@ -248,5 +249,5 @@ def refuse(error: Exception) -> NoReturn:
         activation.park(error.reason)
     line = activation.program_line()
     error.add_note(f"in {line.file}, line {line.number}")
-    activation.own_refusal = activation.own_refusal or error
+    activation.own_refusal = activation.own_refusal or as_own(error)
     activation.stop(activation.own_refusal)

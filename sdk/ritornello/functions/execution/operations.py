@@ -54,6 +54,7 @@ from ritornello.functions.values.mutations import (
     reachable_by,
 )
 from ritornello.functions.values.shapes import full_name
+from ritornello.functions.values.stored_errors import as_own
 from ritornello.models import SessionMessage
 from ritornello.runs.checksums import call_key
 from ritornello.runs.lines import one_line
@@ -354,7 +355,7 @@ def _result_of(
     try:
         return decode(value, kind, subject)
     except TypeError as error:  # the code has changed, so the function must not catch this
-        activation.stop(error)
+        activation.stop(as_own(error))
 
 
 def length_ms(task: Task, time: Seconds, name: str) -> int:

@@ -18,9 +18,8 @@ from ritornello.functions.core.waits import Wait
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.tries import PutOff
 from ritornello.functions.log import log
-from ritornello.functions.values.final import summary_of
 from ritornello.functions.values.secrets import Kind
-from ritornello.runs.lines import one_line
+from ritornello.functions.values.stored_errors import summary_of
 from ritornello.runs.records import NO_VALUE, Record
 from ritornello.values.encoding import NotKept
 from ritornello.values.writers import write
@@ -30,6 +29,7 @@ from ritornello.verdicts import Park
 # still fit.
 _CROWDED_BYTES = 8 << 20
 _SMALL_BYTES = 500
+_STORE_FAILED = "the store for large values has failed with "
 _FIRST_PAUSE_S = 0.25  # the first pause after an error of the store
 _FOR_LAMBDAS = (
     "a lambda has no annotation, so write app.step(function, *args), or use a `def` whose result "
@@ -112,7 +112,8 @@ class Results:
             except PutOff:
                 return record
             except Exception as error:  # noqa: BLE001 - a store may raise anything
-                why = f"the store for large values has failed with {summary_of(error)}"
+                why = _STORE_FAILED + summary_of(error, self._definition.errors)
+                logged = _STORE_FAILED + summary_of(error, "message")
 
             left_s -= time.monotonic() - begun_s
             if left_s <= 0:
@@ -120,7 +121,7 @@ class Results:
             log.warning(
                 "the result of %s is not stored yet: %s",
                 record,
-                one_line(why),
+                logged,
                 extra={"code": "result_not_stored"},
             )
             await owner.pause(min(pause_s, left_s))

@@ -12,8 +12,6 @@ from types import FrameType
 from ritornello.functions.backend.interface import Hang
 from ritornello.functions.execution.frames import is_of_program, line_of, package_of
 from ritornello.functions.values.final import first_error
-from ritornello.runs.causes import with_own_place
-from ritornello.runs.masking import mask_credentials
 
 _LINES_MAX = 3  # the most lines that a reason names
 _STACKS_MAX = 10  # a run may have thousands of tasks
@@ -48,13 +46,6 @@ def place_of_error(error: BaseException, package: str) -> str:
         if places := _own_places(walk_tb(candidate.__traceback__), package):
             return places[-1]
     return ""
-
-
-def trace_to_store(trace: str, place: str, chars_max: int) -> str:
-    """The masked end of a traceback, with the program's own line, as valid Unicode."""
-    end = mask_credentials(trace)[-chars_max:]
-    # The name of a file may not be valid Unicode.
-    return with_own_place(end, place).encode(errors="backslashreplace").decode()
 
 
 def _own_places(lines: Iterable[tuple[FrameType, int]], package: str) -> list[str]:

@@ -6,10 +6,10 @@ from typing import Any, NamedTuple
 
 from ritornello.errors import Outcome, StepFailed
 from ritornello.functions.core.interruptions import Later
+from ritornello.functions.definition import Definition
 from ritornello.functions.log import log
 from ritornello.functions.needs import hand_back_for
-from ritornello.functions.values.final import summary_of
-from ritornello.runs.lines import one_line
+from ritornello.functions.values.stored_errors import summary_of
 from ritornello.verdicts import Park
 
 _PAUSE_MAX_S = 60.0
@@ -32,7 +32,7 @@ class Tries(NamedTuple):
         self,
         once: Callable[[int], Awaitable[Any]],
         name: str,
-        final: tuple[type[Exception], ...],
+        definition: Definition,
         pause: Callable[[float], Awaitable[None]],
         *,
         failures: int,
@@ -44,6 +44,7 @@ class Tries(NamedTuple):
         `final` errors are raised at once, because another attempt would not help. `failures`
         counts the attempts that have failed in earlier activations, the last one `paused_s` ago.
         """
+        final = definition.final
         is_recorded = failures > 0
         # A new worker may bring a fix, so it calls at once. During a pause, that repeats the last
         # attempt: otherwise a rolling deployment would use up all attempts in seconds.
@@ -59,18 +60,19 @@ class Tries(NamedTuple):
                 if self.attempts is None or isinstance(error, (Park, Later, PutOff, *final)):
                     raise
 
-                summary = summary_of(error)
-                if attempt >= self.attempts:
-                    times = "once" if attempt == 1 else f"{attempt} times, the last time"
-                    text = f"the step {name} has failed {times} with {summary}"
-                    raise StepFailed(text, outcome=Outcome.UNKNOWN) from error
+                # Also log the last attempt: by default, no other place has its message.
                 log.warning(
                     "the step %s failed in attempt %d: %s",
                     name,
                     attempt,
-                    one_line(summary),
+                    summary_of(error, "message"),
                     extra={"code": "step_failed"},
                 )
+                if attempt >= self.attempts:
+                    times = "once" if attempt == 1 else f"{attempt} times, the last time"
+                    summary = summary_of(error, definition.errors)
+                    text = f"the step {name} has failed {times} with {summary}"
+                    raise StepFailed(text, outcome=Outcome.UNKNOWN) from error
 
             if attempt == failures:
                 await pause(rest_s)

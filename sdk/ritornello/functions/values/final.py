@@ -6,7 +6,6 @@ never imports a module.
 """
 
 import json
-from collections.abc import Callable
 from contextlib import suppress
 from inspect import ismemberdescriptor
 from typing import Any
@@ -15,8 +14,6 @@ import msgspec
 from msgspec.structs import replace
 
 from ritornello.functions.values.shapes import Restorer, Shape, full_name, shape_of
-from ritornello.runs.lines import error_line
-from ritornello.runs.masking import MASK, is_secret_header, is_secret_key, mask_credentials
 from ritornello.runs.records import Raised
 
 Final = type[Exception] | tuple[type[Exception], ...]
@@ -28,24 +25,17 @@ _NO_JSON = (msgspec.MsgspecError, TypeError, ValueError, RecursionError)
 
 
 def raised_of(error: Exception) -> Raised:
-    """Record an error of a step, without attributes that are too large or not JSON.
-
-    Credentials are masked, in its text and in all attributes.
-    """
-    return _record(error, _plain_and_masked)
-
-
-def _record(error: Exception, to_json: Callable[[Any], Any]) -> Raised:
-    text = _text(error)
+    """Record an error of a step, without attributes that are too large or not JSON."""
+    text = text_of(error)
     args = [text]
     attributes: dict[str, Any] = {}
     with suppress(*_NO_JSON):
-        args = _plain([*map(to_json, error.args)])
+        args = _plain([*error.args])
 
     size = len(msgspec.json.encode((text, args)))
     for attribute, value in _attributes(error).items():
         with suppress(*_NO_JSON):
-            plain = _plain({attribute: to_json(value)})
+            plain = _plain({attribute: value})
             size += len(msgspec.json.encode(plain))
             if size <= RECORD_BYTES:
                 attributes |= plain
@@ -56,8 +46,7 @@ def with_shapes(raised: Raised, error: Exception) -> Raised:
     """Add the types of those attributes that are the same when they are read back."""
     shapes = {name: shape for name, shape in _shapes(error).items() if shape}
     values = _values(error)
-    # A masked value differs from the original, but must keep its type.
-    back = _restore_values(replace(_record(error, _plain), shapes=shapes), type(error))
+    back = _restore_values(replace(raised, shapes=shapes), type(error))
 
     restorable: dict[str, Shape] = {}
     for name, shape in shapes.items():
@@ -100,7 +89,7 @@ def error_of(raised: Raised, final: Final) -> Exception:
 def _recreate(raised: Raised, kind: type[Exception]) -> Exception:
     """Create an error of this type with the same text, without calling `__init__`."""
     error = _instantiate(raised, kind)
-    if _text(error) == raised.text:
+    if text_of(error) == raised.text:
         return error
     namespace = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
     return _instantiate(
@@ -151,12 +140,6 @@ def first_error(error: Exception) -> Exception:
     return error
 
 
-def summary_of(error: Exception) -> str:
-    """Describe an error in one line: its type, and the first line of its text."""
-    error = first_error(error)
-    return error_line(type(error).__qualname__, _text(error))
-
-
 def _attributes(error: BaseException) -> dict[str, Any]:
     members = {member: getattr(error, member, None) for member in _members(type(error))}
     return vars(error) | {member: value for member, value in members.items() if value is not None}
@@ -202,10 +185,10 @@ def _members(kind: type) -> set[str]:
     return {name for name in names if not name.startswith("__")}
 
 
-def _text(error: Exception) -> str:
-    """Return the text of an error, masked, shortened and as valid Unicode."""
+def text_of(error: BaseException) -> str:
+    """Return the text of an error, shortened and as valid Unicode."""
     try:
-        text = mask_credentials(str(error)).encode(errors="backslashreplace")
+        text = str(error).encode(errors="backslashreplace")
     except Exception:  # noqa: BLE001 - `__str__` may raise anything
         return ""
     if len(text) <= _VALUE_BYTES:
@@ -220,35 +203,3 @@ def _plain(value: Any) -> Any:  # noqa: ANN401 - any value
         raise ValueError(len(encoded))
     json.dumps(value, allow_nan=False, default=str)  # refuses NaN, which msgspec writes as null
     return msgspec.json.decode(encoded)
-
-
-def _plain_and_masked(value: Any) -> Any:  # noqa: ANN401 - any value
-    # Bytes must be masked before they become Base64.
-    return _plain(_mask_members(msgspec.to_builtins(value, builtin_types=(bytes,))))
-
-
-def _mask_members(value: object) -> object:
-    match value:
-        case str():
-            return mask_credentials(value)
-        case bytes():
-            text = value.decode(errors="surrogateescape")
-            return mask_credentials(text).encode(errors="surrogateescape")
-        case tuple((name, member)):
-            return [_mask_members(name), _mask_value(member, is_secret=is_secret_header(name))]
-        case list() | tuple():
-            # A list in a list may be a header too, as in JSON.
-            return [_mask_members(tuple(item) if type(item) is list else item) for item in value]
-        case dict():
-            return {
-                _mask_members(key): _mask_value(member, is_secret=is_secret_key(key))
-                for key, member in value.items()
-            }
-        case _:
-            return value
-
-
-def _mask_value(value: object, *, is_secret: bool) -> object:
-    if is_secret and isinstance(value, str | bytes):
-        return MASK if isinstance(value, str) else MASK.encode()
-    return _mask_members(value)

@@ -38,6 +38,11 @@ def record(text):
     return note(text)
 
 
+@task
+def fail_with_broken():
+    note(min(broken))
+
+
 @task(priority=5)
 def write(text):
     with transaction.atomic():

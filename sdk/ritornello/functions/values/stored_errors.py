@@ -1,0 +1,72 @@
+"""What the cluster stores of an error, by the option `errors` of handlers, functions and tasks.
+
+A message may contain data, so it is stored only on request, and then masked. In a run,
+Ritornello's own errors keep theirs, because they say how to repair it.
+"""
+
+from itertools import islice
+from traceback import format_exception, walk_tb
+from typing import Literal
+
+from ritornello.functions.values.final import first_error, text_of
+from ritornello.runs.causes import with_own_place
+from ritornello.runs.lines import error_line
+from ritornello.runs.masking import mask_credentials
+from ritornello.sessions.failure_reasons import kind_of_error
+from ritornello.workers.tracebacks import causes_of
+
+Errors = Literal["type", "place", "message"]
+
+_CHAINED_MAX = 10  # an exception group may have thousands of errors
+_OWN = "_ritornello_own"
+# As a part of the traceback, this reaches each tool that shows one.
+_NO_MESSAGE = 'The message is in the worker\'s log. To store it too, set errors="message".\n'
+
+
+def as_own[E: Exception](error: E) -> E:
+    """Mark an error of a built-in class as one that Ritornello has worded."""
+    vars(error)[_OWN] = True
+    return error
+
+
+def summary_of(error: Exception, errors: Errors) -> str:
+    """Describe an error in one line: its kind, and perhaps the first line of its message."""
+    error = first_error(error)
+    return _line_of(error, has_text=errors == "message" or _is_own(error))
+
+
+def trace_of(
+    error: BaseException, errors: Errors, chars_max: int, place: str = "", *, keeps_own: bool = True
+) -> str:
+    """The end of an error's traceback, with the program's own `place`, as valid Unicode."""
+    if errors == "message":
+        trace = mask_credentials("".join(format_exception(error)))
+    else:
+        trace = _outline_of(error, keeps_own=keeps_own)
+    # The name of a file may not be valid Unicode.
+    return with_own_place(trace[-chars_max:], place).encode(errors="backslashreplace").decode()
+
+
+def _is_own(error: BaseException) -> bool:
+    return type(error).__module__.startswith("ritornello.") or _OWN in vars(error)
+
+
+def _line_of(error: BaseException, *, has_text: bool) -> str:
+    return error_line(kind_of_error(error), mask_credentials(text_of(error)) if has_text else "")
+
+
+def _outline_of(error: BaseException, *, keeps_own: bool) -> str:
+    """A traceback with only files, lines, functions and kinds. Source lines may contain secrets."""
+    parts = []
+    hint = ""
+    for chained in islice(causes_of(error), _CHAINED_MAX):
+        frames = [
+            f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}\n'
+            for frame, line in walk_tb(chained.__traceback__)
+        ]
+        heading = "Traceback (most recent call last):\n" if frames else ""
+        has_text = keeps_own and _is_own(chained)
+        parts.append(f"{heading}{''.join(frames)}{_line_of(chained, has_text=has_text)}\n")
+        if not has_text:
+            hint = _NO_MESSAGE
+    return "\n".join(reversed(parts)) + hint  # as in Python, the outermost error comes last
