@@ -1,6 +1,5 @@
 """The backend for `django.tasks`."""
 
-import asyncio
 import os
 import signal
 import subprocess
@@ -11,6 +10,7 @@ from functools import partial
 from importlib import import_module
 from importlib.metadata import version
 from types import SimpleNamespace
+from urllib.request import urlopen
 
 import pytest
 
@@ -18,7 +18,7 @@ from ritornello import App
 from ritornello.errors import RunParked
 from tests.sdk.cli.commands import Shell
 from tests.sdk.django.projects import MANAGE, environment, in_this_process, manage, sqlite
-from tests.support.markers import answers_of, marker, places_in
+from tests.support.markers import marker, places_in
 
 BACKEND = "ritornello.django.tasks.Backend"
 
@@ -309,9 +309,13 @@ def test_a_message_is_stored_only_on_request(errors, shop, tasks, ritornello_ser
     with with_options(errors=errors), ritornello_server.run(shop.app) as worker:
         # The task's arguments are stored, so they must not have the marker.
         result = after(worker, tasks.fail_with_broken.enqueue(), "1d")
-        answers = asyncio.run(answers_of(ritornello_server.url, set()))
+        id = shop.app.client().get(("tasks.default", result.id)).id
+        answers = {}
+        for path in (f"runs/{id}", f"sessions/{id}", f"sessions/{id}/values"):
+            with urlopen(f"{ritornello_server.url}/v1/{path}") as response:  # noqa: S310
+                answers[path] = response.read()
     assert (secret in result.errors[0].traceback) == bool(errors)
-    assert bool(places_in(answers, secret)) == bool(errors)
+    assert places_in(answers, secret) == (sorted(answers) if errors else [])
 
 
 def test_a_task_that_goes_on_after_a_failed_step_fails(tasks, worker):
@@ -400,7 +404,7 @@ def test_a_task_that_fits_no_worker_fails_after_ten_minutes(
             waits, end = client.get(("tasks.default", result.id)).history[-2:]
     assert (waits.cause, end.cause) == ("shutdown", "parked")
     assert waits.times < 25
-    assert ("must not call exit" if code else "missing a required argument") in end.reason
+    assert ("RuntimeError" if code else "missing a required argument") in end.reason
 
 
 def test_a_hand_back_after_a_sleep_is_no_attempt(tasks, worker, monkeypatch):

@@ -125,7 +125,7 @@ import pytest
 import ritornello.sync
 from ritornello.errors import RunParked
 
-app = ritornello.sync.App()
+app = ritornello.sync.App(errors="message")
 
 @app.function(max_attempts=1)
 def pay() -> None:

@@ -16,6 +16,7 @@ from django.apps import apps
 
 from ritornello.django.conf import MODULE, imports
 from ritornello.django.tasks.library import TASK_CLASSES, InvalidTask, Task
+from ritornello.functions.for_tasks import as_own
 
 _LIBRARY = re.compile(rb"django[._]tasks|from django import")
 _SCHEDULE = re.compile(rb"\b(cron|every)\s*=")
@@ -32,10 +33,11 @@ def find_task(path: str) -> Task:
             # `isinstance` would evaluate lazy objects.
             if issubclass(type(candidate), TASK_CLASSES) and candidate.module_path == path:
                 return candidate
-    raise InvalidTask(
+    missing = InvalidTask(
         f"this program has no task {path}. If it is new, deploy it. If it is not written with "
         '@task, add its module to RITORNELLO["IMPORTS"]'
     )
+    raise as_own(missing)
 
 
 def modules_with_schedules() -> Iterator[str]:

@@ -83,7 +83,7 @@ def check_arguments(task: Task, args: list[Any], kwargs: dict[str, Any]) -> None
         signature = signature_of(task.func, follow_wrapped=False)
         signature.bind(*[None] * task.takes_context, *args, **kwargs)
     except TypeError as error:
-        raise TypeError(f"{task.module_path}: {error}") from None
+        raise as_own(TypeError(f"{task.module_path}: {error}")) from None
 
 
 async def load_task(enqueued: Enqueued, *, is_async: bool) -> QueuedTask:

@@ -28,7 +28,7 @@ from ritornello.functions.values.mutations import (
     Contents,
     surroundings_in,
 )
-from ritornello.functions.values.stored_errors import as_own
+from ritornello.functions.values.stored_errors import OwnNote, as_own
 from ritornello.runs.checksums import call_key
 from ritornello.runs.records import Record
 from ritornello.verdicts import Park
@@ -95,7 +95,7 @@ class Task(Branch):
         # A function that names the error's class has decided what to do about the child.
         kinds = (RunParked,) if follows(error, RunParked) else (DeadlineExceeded, TimeoutError)
         if works_for_clean_up() and not any(map(may_catch, (*kinds, type(error)))):
-            error.add_note(_CLEAN_UP_PUT_OFF)
+            error.add_note(OwnNote(_CLEAN_UP_PUT_OFF))
             activation.scheduler.drop_timeouts()
             activation.stop(error)
 
@@ -248,6 +248,6 @@ def refuse(error: Exception) -> NoReturn:
     if isinstance(error, Park):
         activation.park(error.reason)
     line = activation.program_line()
-    error.add_note(f"in {line.file}, line {line.number}")
+    error.add_note(OwnNote(f"in {line.file}, line {line.number}"))
     activation.own_refusal = activation.own_refusal or as_own(error)
     activation.stop(activation.own_refusal)

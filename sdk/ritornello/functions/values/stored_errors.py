@@ -23,6 +23,12 @@ _OWN = "_ritornello_own"
 _NO_MESSAGE = 'The message is in the worker\'s log. To store it too, set errors="message".\n'
 
 
+class OwnNote(str):
+    """A note that Ritornello adds to an error. Unlike others, it is always stored."""
+
+    __slots__ = ()
+
+
 def as_own[E: Exception](error: E) -> E:
     """Mark an error of a built-in class as one that Ritornello has worded."""
     vars(error)[_OWN] = True
@@ -66,7 +72,9 @@ def _outline_of(error: BaseException, *, keeps_own: bool) -> str:
         ]
         heading = "Traceback (most recent call last):\n" if frames else ""
         has_text = keeps_own and _is_own(chained)
-        parts.append(f"{heading}{''.join(frames)}{_line_of(chained, has_text=has_text)}\n")
+        notes = [note for note in vars(chained).get("__notes__", ()) if type(note) is OwnNote]
+        lines = [_line_of(chained, has_text=has_text), *notes]
+        parts.append(heading + "".join(frames) + "\n".join(lines) + "\n")
         if not has_text:
             hint = _NO_MESSAGE
     return "\n".join(reversed(parts)) + hint  # as in Python, the outermost error comes last
