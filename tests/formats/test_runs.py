@@ -34,7 +34,7 @@ async def test_a_run_continues_from_each_record_with_the_same_keys(
     # The saved messages include an answer, which only the server may send.
     monkeypatch.setattr("ritornello_api.schemas.requests.check_message", lambda *_: None)
     set_clock(ritornello_server)
-    app = ritornello.App(ritornello_server.url)
+    app = ritornello.App(ritornello_server.url, errors="message")
     shop = Shop(app)
     functions = {one.__name__: shop.define(one) for one in shop.calls}
     client = await app._opened()  # noqa: SLF001

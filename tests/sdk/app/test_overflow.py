@@ -105,4 +105,8 @@ def test_the_history_names_the_limit_that_has_refused_a_handler(ritornello_serve
         id = client.new("scan", after=0).id
         fill(client, ritornello_server.url)
         with ritornello_server.run(app):
-            assert client.get(id, wait=60).history[-1].reason == "LimitExceeded (state_bytes)"
+            assert (
+                client.get(id, wait=60)
+                .history[-1]
+                .reason.startswith("LimitExceeded (state_bytes) at ")
+            )

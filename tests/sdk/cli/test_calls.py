@@ -168,7 +168,7 @@ def test_a_run_that_only_the_history_has_is_shown(shell: Shell) -> None:
     for name in (row[0], "divide/zero"):
         shown = shell.good("runs", "show", name).rows
         assert (shown[0][2], ["args", "[0]"] in shown) == ("cancelled", True)
-        assert shown[-1][0].startswith("ZeroDivisionError")
+        assert shown[-2][0].startswith("ZeroDivisionError")
     assert shell("runs", "result", "divide/zero").status == 1
 
 

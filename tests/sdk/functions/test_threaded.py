@@ -89,7 +89,7 @@ async def test_hooks_surround_each_try_in_its_thread(run_to_end):
             finally:
                 notes.append(threading.get_ident())
 
-    app = ritornello.App(hooks=[Noting()], thread_steps=True)
+    app = ritornello.App(hooks=[Noting()], thread_steps=True, errors="message")
 
     async def late() -> str:
         await asyncio.sleep(0)
