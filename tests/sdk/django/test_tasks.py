@@ -185,14 +185,17 @@ def test_a_sealed_task_does_not_begin_on_a_worker_without_the_seal(
         assert tasks.done == ["plain"]
 
 
-def test_the_setting_seals_functions_and_tasks():
-    shown = "print({one.is_sealed for one in app._definitions}, 'tasks.default' in str(names))"
+@pytest.mark.parametrize(
+    ("key", "value", "name"), [("SEALED", True, "is_sealed"), ("ERRORS", "message", "errors")]
+)
+def test_a_setting_applies_to_functions_and_tasks(key, value, name):
+    shown = f"print({{one.{name} for one in app._definitions}}, 'tasks.default' in str(names))"
     code = (
         "from django.tasks import default_task_backend as backend; backend._define();"
         "from ritornello.django import app; names = [one.name for one in app._definitions];"
     )
-    done = manage("shell", "-v0", "-c", code + shown, RITORNELLO={"SEALED": True}, TASKS=backend())
-    assert done.stdout == "{True} True\n", done.stderr
+    done = manage("shell", "-v0", "-c", code + shown, RITORNELLO={key: value}, TASKS=backend())
+    assert done.stdout == f"{{{value!r}}} True\n", done.stderr
 
 
 def test_a_task_says_if_it_cannot_follow_a_transaction(tasks, worker, tmp_path, caplog):

@@ -44,6 +44,7 @@ from ritornello.functions.execution.frames import (
 )
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
+from ritornello.functions.values.stored_errors import OwnNote
 from ritornello.runs.records import IO, Record
 from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
@@ -172,7 +173,7 @@ class TaskActivation(Activation):
     ) -> BaseException | None:
         """Look at the errors of the other tasks, for the last time."""
         if (unread := self.unread()) is not None:
-            unread.add_note(_UNREAD)
+            unread.add_note(OwnNote(_UNREAD))
         cancellation, self._cancellation = self._cancellation, None
         self._unread = None
         return (
