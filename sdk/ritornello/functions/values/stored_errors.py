@@ -5,7 +5,7 @@ Ritornello's own errors keep theirs, because they say how to repair it.
 """
 
 from itertools import islice
-from traceback import format_exception, walk_tb
+from traceback import StackSummary, format_exception, walk_tb
 from typing import Literal
 
 from ritornello.functions.values.final import first_error, text_of
@@ -67,8 +67,8 @@ def _outline_of(error: BaseException, *, keeps_own: bool) -> str:
     hint = ""
     for chained in islice(causes_of(error), _CHAINED_MAX):
         frames = [
-            f'  File "{frame.f_code.co_filename}", line {line}, in {frame.f_code.co_name}\n'
-            for frame, line in walk_tb(chained.__traceback__)
+            f'  File "{frame.filename}", line {frame.lineno}, in {frame.name}\n'
+            for frame in StackSummary.extract(walk_tb(chained.__traceback__), lookup_lines=False)
         ]
         heading = "Traceback (most recent call last):\n" if frames else ""
         has_text = keeps_own and _is_own(chained)

@@ -169,7 +169,7 @@ class Stage:
     def run_until(self, is_over: Callable[[], bool]) -> None:
         """Let time pass. Raises `Wrong`."""
         self.clock.call_later(_END_MS, self.wrong.append, "the run hangs")
-        no_traces = patch.object(attempt, "format_exception", lambda _: ())  # they take long
+        no_traces = patch.object(attempt, "trace_of", lambda *_: "")  # they take long
         unguarded = patch.object(affinity, "is_guarded", lambda _: False)  # or none would stay
         with patch.object(_log, "disabled", new=True), no_traces, unguarded:
             if self.is_blocking:
