@@ -1,5 +1,6 @@
 """What workers know of `Later`. Journals name its module, so it stays in `functions`."""
 
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import TypeVar
 
@@ -28,10 +29,15 @@ def delay_of(later: LaterBase, now_s: float | None = None) -> float:
     return min(seconds_of(later.after, "after", now_s), _LATER_MAX_S)
 
 
+def first_of(errors: Iterable[E | None]) -> E | None:
+    """The first that is not None. An error can be false, as an empty list of problems is."""
+    return next((error for error in errors if error is not None), None)
+
+
 def found_in(error: BaseException | None, kind: type[E]) -> E | None:
     """The error itself if it is of this kind, or the first such error in its group."""
     if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, (found_in(inner, kind) for inner in error.exceptions)), None)
+        return first_of(found_in(inner, kind) for inner in error.exceptions)
     return error if isinstance(error, kind) else None
 
 

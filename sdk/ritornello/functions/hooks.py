@@ -222,7 +222,7 @@ class Around:
                         extra={"code": "hook_failed"},
                     )
             if error is not None:
-                error.__traceback__ = trace
+                error.with_traceback(trace)
 
     def _is_shown(self, error: BaseException | None) -> bool:
         return isinstance(error, Exception) and not found_in(error, Later)

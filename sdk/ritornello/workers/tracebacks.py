@@ -13,7 +13,7 @@ _CALLERS = (RitornelloError, RuntimeError, TypeError, ValueError)
 def hide_ours(error: BaseException) -> None:
     """Remove the client's frames from an error and from its causes."""
     for cause in causes_of(error):
-        cause.__traceback__ = _shorten(cause)
+        cause.with_traceback(_shorten(cause))  # a frozen dataclass refuses an assignment
 
 
 def exit_error(error: SystemExit, caller: str = "a function") -> RuntimeError:
@@ -27,7 +27,7 @@ def drop_frames(error: BaseException) -> None:
     The error and its frames refer to each other, and an idle worker collects no garbage.
     """
     for cause in causes_of(error):
-        cause.__traceback__ = None
+        cause.with_traceback(None)
 
 
 def causes_of(error: BaseException) -> Iterator[BaseException]:

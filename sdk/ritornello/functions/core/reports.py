@@ -55,9 +55,9 @@ def report_of(
             is_cancelled = True
             raised = others
 
-    error = (
-        scheduler.end if isinstance(scheduler.end, BaseException) else raised or scheduler.unawaited
-    )
+    error = scheduler.unawaited if raised is None else raised  # an error can be false
+    if isinstance(scheduler.end, BaseException):
+        error = scheduler.end
     if error is not None and not isinstance(error, Exception):
         raise error
 

@@ -118,7 +118,8 @@ def raise_after(task: Task, error: BaseException, *, if_cancelled: bool) -> None
     def go_on(_: object) -> None:
         failure = error_in(future)  # a `gather` is cancelled in this way
         if if_cancelled == (future.cancelled() or isinstance(failure, asyncio.CancelledError)):
-            _ = failure and future.exception()  # otherwise asyncio logs the error
+            if failure is not None:
+                future.exception()  # otherwise asyncio logs the error
             _wake_with(wake, error, future)
         else:
             wake(future)

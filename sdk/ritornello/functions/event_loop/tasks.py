@@ -154,7 +154,7 @@ class TaskActivation(Activation):
                 raised = self._with_unread(raised, cast("Task", context[current]), main)
         finally:
             del main
-        return raised or self._missing_await()
+        return self._missing_await() if raised is None else raised
 
     def _end_of(self, main: asyncio.Task[Any]) -> BaseException | None:
         """Set `answer`, or return what the function has raised."""
@@ -220,7 +220,7 @@ class TaskActivation(Activation):
     def _try_close(self, main: asyncio.Task[Any]) -> bool:
         """Close the function, whose main task has ended. False if other tasks must undo first."""
         raised = None if main.cancelled() else main.exception()
-        if failed_cleanup_in(raised) and self.scheduler.has_undoing(self):
+        if failed_cleanup_in(raised) is not None and self.scheduler.has_undoing(self):
             return False
         if self._unread is not None and not isinstance(raised, Exception):
             if self.scheduler.has_undoing(self):

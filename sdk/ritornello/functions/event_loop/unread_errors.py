@@ -11,6 +11,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, NamedTuple
 
+from ritornello.common.interruptions import first_of
 from ritornello.functions.core.interruptions import Cancelled, follows
 from ritornello.functions.event_loop import internals
 from ritornello.functions.execution.frames import (
@@ -54,7 +55,9 @@ class Unread:
         skimmed = self._tasks.get(task)
         if internals.is_in_wait(frame):
             self._skim(task, is_cancelled=skimmed is not None and skimmed.is_cancelled)
-        elif internals.is_of_tasks(frame) and failed_cleanup_in(internals.error_in(task)):
+        elif (
+            internals.is_of_tasks(frame) and failed_cleanup_in(internals.error_in(task)) is not None
+        ):
             self._skim(task, is_cancelled=True)
         # After `cancel`, a `gather` only waits for the end of the tasks.
         elif skimmed is not None and not (internals.is_of_tasks(frame) and skimmed.is_cancelled):
@@ -85,5 +88,5 @@ def failed_cleanup_in(error: BaseException | None) -> Exception | None:
     if isinstance(error, Exception) and follows(error, Cancelled):
         return error
     if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, map(failed_cleanup_in, error.exceptions)), None)
+        return first_of(map(failed_cleanup_in, error.exceptions))
     return None
