@@ -50,7 +50,7 @@ class StepView(Struct, frozen=True, kw_only=True):
     took_ms: int | None = None
     worker: str = ""  # as host:process
     value: Any = None
-    error: str = ""  # type and text
+    error: str = ""  # its type, and its text if that is stored
     until_ms: int | None = None  # end of the sleep or of the wait for a message
     message: int | None = None  # number of the received message
     is_left_out: bool = False  # whether `keep_steps` omitted `value` for lack of space
@@ -84,7 +84,7 @@ class RunView(Struct, frozen=True, kw_only=True):
     waits_for: tuple[StepView, ...] = ()  # sleeps and messages
     due_ms: int | None = None  # when the run continues, unless a message comes first
     failures: int = 0  # consecutive; the total once the run has ended
-    error: str = ""  # type and text of the last failure
+    error: str = ""  # the last failure's type, and its text if that is stored
     trace: str = ""  # traceback of that error
     failed_step: str = ""  # the step that raised the error, if any
     worker: str = ""  # the current or last worker, as far as known

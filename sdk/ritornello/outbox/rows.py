@@ -16,6 +16,7 @@ from ritornello.functions.backend.large_values import ADVICE
 from ritornello.functions.calling.starter import Prepared, Startable
 from ritornello.functions.definition import Definition
 from ritornello.functions.execution.context import current, current_step
+from ritornello.functions.values.stored_errors import as_own
 from ritornello.models import Trace
 from ritornello.runs.records import Call
 
@@ -103,10 +104,11 @@ def wall_ms() -> int:
 def check_place() -> None:
     """Refuse a start that each replay of a run would repeat."""
     if current.get() is not None and current_step.get() is None:
-        raise RuntimeError(
+        text = (
             "start_on_commit is called between steps, so each replay would start another run: "
             "move its whole transaction into one step"
         )
+        raise as_own(RuntimeError(text))
 
 
 def row_of(

@@ -289,3 +289,18 @@ async def test_a_replay_catches_the_same_error_after_the_option_has_changed(
     assert len(seen) > 1
     assert set(seen) == {seen[0]}
     assert ("no funds" in seen[0]) == (first == "message")
+
+
+def test_a_refused_value_is_not_stored(ritornello_server):
+    app = ritornello.sync.App()
+    pay = app.handler("pay", payload=dict[str, int])(lambda _session, _cents: None)
+
+    @app.function(max_attempts=1)
+    def order() -> None:
+        app.step(lambda: pay.new({"anna@example.org": object()}))
+
+    with ritornello_server.run(app):
+        run = order.start()
+        with pytest.raises(RunParked, match="NotKept: the payload of"):
+            run.result()
+        assert "anna@" not in repr(app.client().get(run.id))

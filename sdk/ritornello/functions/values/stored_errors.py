@@ -13,6 +13,7 @@ from ritornello.runs.causes import with_own_place
 from ritornello.runs.lines import error_line
 from ritornello.runs.masking import mask_credentials
 from ritornello.sessions.failure_reasons import kind_of_error
+from ritornello.values.encoding import NotKept
 from ritornello.workers.tracebacks import causes_of
 
 Errors = Literal["type", "place", "message"]
@@ -38,7 +39,7 @@ def as_own[E: Exception](error: E) -> E:
 def summary_of(error: Exception, errors: Errors) -> str:
     """Describe an error in one line: its kind, and perhaps the first line of its message."""
     error = first_error(error)
-    return _line_of(error, has_text=errors == "message" or _is_own(error))
+    return _line_of(error, text_of(error) if errors == "message" else _own_text_of(error))
 
 
 def trace_of(
@@ -53,12 +54,16 @@ def trace_of(
     return with_own_place(trace[-chars_max:], place).encode(errors="backslashreplace").decode()
 
 
-def _is_own(error: BaseException) -> bool:
-    return type(error).__module__.startswith("ritornello.") or _OWN in vars(error)
+def _own_text_of(error: BaseException) -> str:
+    """The message of an error that Ritornello has worded, without values. Empty for others."""
+    if isinstance(error, NotKept):
+        return error.reason
+    is_own = type(error).__module__.startswith("ritornello.") or _OWN in vars(error)
+    return text_of(error) if is_own else ""
 
 
-def _line_of(error: BaseException, *, has_text: bool) -> str:
-    return error_line(kind_of_error(error), mask_credentials(text_of(error)) if has_text else "")
+def _line_of(error: BaseException, text: str) -> str:
+    return error_line(kind_of_error(error), mask_credentials(text))
 
 
 def _outline_of(error: BaseException, *, keeps_own: bool) -> str:
@@ -71,10 +76,10 @@ def _outline_of(error: BaseException, *, keeps_own: bool) -> str:
             for frame in StackSummary.extract(walk_tb(chained.__traceback__), lookup_lines=False)
         ]
         heading = "Traceback (most recent call last):\n" if frames else ""
-        has_text = keeps_own and _is_own(chained)
+        text = _own_text_of(chained) if keeps_own else ""
         notes = [note for note in vars(chained).get("__notes__", ()) if type(note) is OwnNote]
-        lines = [_line_of(chained, has_text=has_text), *notes]
+        lines = [_line_of(chained, text), *notes]
         parts.append(heading + "".join(frames) + "\n".join(lines) + "\n")
-        if not has_text:
+        if not text:
             hint = _NO_MESSAGE
     return "\n".join(reversed(parts)) + hint  # as in Python, the outermost error comes last
