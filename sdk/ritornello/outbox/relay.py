@@ -19,6 +19,7 @@ relay's host name and the table's address. Steps 2 and 4 concern only the rows o
 place. One table can have many places, so step 3 deletes each row that it finds in the receipt.
 """
 
+from contextlib import suppress
 from hashlib import sha256
 from socket import gethostname
 
@@ -52,7 +53,7 @@ from ritornello.functions.values.sealing import Seal, opened_call
 from ritornello.limits import pages_of
 from ritornello.models import SessionView
 from ritornello.outbox.marks import UNKNOWN, Marker, error_of, mark_in
-from ritornello.outbox.rows import TABLE, Row, Table, name_row, start_in, wall_ms
+from ritornello.outbox.rows import TABLE, Row, Start, Table, name_row, start_in, wall_ms
 from ritornello.runs.records import Call
 from ritornello.runs.values import is_sealed
 from ritornello.sessions.bridge import run
@@ -271,15 +272,15 @@ class Relay:
                 new_checksums.setdefault(key, checksum)
             elif (view := views[key]) is not None:
                 try:
-                    noun = self._definition_of(row).noun
-                    run(check_repeat(client, view, checksum, noun, row.function))
+                    call, _ = self._input_of(row, starts[position])
+                    run(check_repeat(client, view, row.function, call, self._app._parts.secrets))
                 except KeyConflict as error:
                     self._refuse(row, error)
                     return page[:position]
             elif key not in new_checksums:
                 new_checksums[key] = checksum
                 operation["on_conflict"] = "reject"  # another producer may take the key first
-            elif not checksum or new_checksums[key] != checksum:
+            elif new_checksums[key] != checksum:
                 return page[:position]  # it is compared once the earlier row has its job
         return page
 
@@ -293,20 +294,11 @@ class Relay:
         definition = self._definition_of(row)
         start = start_in(row.start)
         chunk = bytes(start.call)
-        call: Call | bytes = chunk
-        seal = None
-        key = start.key
-        if isinstance(definition, Definition):
-            call = msgspec.json.decode(chunk, type=Call)
-            is_large = len(chunk) > LARGE_BYTES
-            try:
-                call, seal = self._unsealed(call)
-            except SealBroken, SecretMissing:
-                if is_large:
-                    raise
-                key = None  # the run can start without the secret, but gets no checksum
-            if is_large:
-                chunk = run(self._app._parts.sync.large_of(definition.name).chunk_of(call, seal))
+        call, seal = self._input_of(row, start)
+        if len(chunk) > LARGE_BYTES and isinstance(call, Call):
+            if is_sealed(call.args):
+                call = opened_call(self._app._parts.secrets, call)  # raises what is wrong
+            chunk = run(self._app._parts.sync.large_of(definition.name).chunk_of(call, seal))
 
         return build.new(
             definition.theme,
@@ -317,16 +309,21 @@ class Relay:
             on_conflict="reject" if start.key is None else "return_existing",
             trace=start.trace,
             group=start.group,
-            checksum=input_checksum(key, call, seal),
+            checksum=input_checksum(start.key, call, seal),
             parent=start.parent,
         )
 
-    def _unsealed(self, call: Call) -> tuple[Call, Seal | None]:
-        if not is_sealed(call.args):
-            return call, None
-        secrets = self._app._parts.secrets
-        seal = Seal(secrets.of(call.function, str(call.args)), call.function)
-        return opened_call(secrets, call), seal
+    def _input_of(self, row: Row, start: Start) -> tuple[Call | bytes, Seal | None]:
+        """The payload or call of a row. A call stays sealed if this program cannot open it."""
+        if not isinstance(self._definition_of(row), Definition):
+            return bytes(start.call), None
+        call = msgspec.json.decode(start.call, type=Call)
+        if is_sealed(call.args):
+            secrets = self._app._parts.secrets
+            with suppress(SealBroken, SecretMissing):
+                seal = Seal(secrets.of(call.function, str(call.args)), call.function)
+                return opened_call(secrets, call), seal
+        return call, None
 
     def _send(
         self,

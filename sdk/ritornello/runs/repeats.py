@@ -4,6 +4,7 @@ It does only if the inputs are known to be equal, and that job is not parked. Th
 checksum of the input's bytes with the job, so no release may change how it is computed.
 """
 
+from collections.abc import Iterable
 from hashlib import blake2b
 
 import msgspec
@@ -31,12 +32,13 @@ def checksum_of_run(run: Run) -> str:
     return checksum_of(arguments_in(Call(run.function, run.args, run.kwargs or {})))
 
 
-def why_no_repeat(phase: str, stored: str, checksum: str) -> str:
+def why_no_repeat(phase: str, stored: str, checksums: Iterable[str]) -> str:
     """What sets the job with the `stored` checksum apart from a start. Empty for a repeat."""
     if phase == "parked":
         return "is parked. Unpark or cancel it"
-    if not stored or not checksum:
+    if not stored:
         return "its input cannot be compared. Use another key"
 
     digits = slice(None) if stored.startswith(_FORMAT) else _IN_FORMAT_1
-    return "" if stored[digits] == checksum[digits] else "other input. Use another key"
+    is_equal = any(stored[digits] == checksum[digits] for checksum in checksums)
+    return "" if is_equal else "other input. Use another key"

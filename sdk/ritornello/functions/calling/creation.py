@@ -328,15 +328,14 @@ class Start:
             return set()
 
         client = self._access.client
-        definition = self._definition
+        secrets = self._access.backend.secrets
         ids: set[str] = set()
         for start in range(0, len(starts), _READS_IN_FLIGHT):
             page = starts[start : start + _READS_IN_FLIGHT]
             views = await read_all([(client, target) for target, _ in page])
             for view, (_, first) in zip(views, page, strict=True):
                 if view is not None:
-                    checksum = self._checksum_of(first)
-                    await check_repeat(client, view, checksum, definition.noun, definition.name)
+                    await check_repeat(client, view, self._definition.name, first.call, secrets)
                     ids.add(view.id)
         return ids
 

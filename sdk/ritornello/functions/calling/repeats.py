@@ -6,6 +6,7 @@ from typing import Literal, get_args
 from ritornello.errors import KeyConflict, Outcome, SessionNotFound
 from ritornello.functions.backend.routes import Answer, Routes, path_of
 from ritornello.functions.values.sealing import Seal
+from ritornello.functions.values.secrets import Secrets
 from ritornello.models import SessionView
 from ritornello.runs.records import CANCEL, Call
 from ritornello.runs.repeats import (
@@ -36,14 +37,19 @@ def input_checksum(key: str | None, call: Call | bytes, seal: Seal | None) -> st
 
 
 async def check_repeat(
-    client: Client, view: SessionView, checksum: str, noun: str, name: str
+    client: Client, view: SessionView, name: str, call: Call | bytes, secrets: Secrets
 ) -> None:
-    """Raise `KeyConflict` unless a start with this checksum repeats the job in `view`."""
+    """Raise `KeyConflict` unless a start with this call or payload repeats the job in `view`."""
+    noun = "job" if isinstance(call, bytes) else "run"
     stored = view.checksum
     if not stored and noun == "run":
         with suppress(SessionNotFound):
             stored = checksum_of_run(await Routes(client).get(path_of(view.id), Answer))
-    why = why_no_repeat(view.phase, stored, checksum)
+
+    # The run may have begun with an earlier secret, or before its function was sealed.
+    seals = [Seal(secret, name) for secret in secrets.all] if noun == "run" else []
+    checksums = [input_checksum(view.key, call, seal) for seal in (None, *seals)]
+    why = why_no_repeat(view.phase, stored, checksums)
     if not why:
         return
 

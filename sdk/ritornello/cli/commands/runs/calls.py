@@ -149,11 +149,11 @@ def _start_sealed(routes: Routes, function: str, fields: dict[str, Any]) -> Raw:
     chunk = msgspec.json.encode(seal.call(call))
     options = {"after": fields.get("after", 0), "priority": fields.get("priority"), "group": group}
     options["on_conflict"] = "reject" if key is None else "return_existing"
-    options["checksum"] = checksum = input_checksum(key, call, seal)
+    options["checksum"] = input_checksum(key, call, seal)
     session = run(routes.client._once(build.new(function, chunk, key=key, **options), None))
     if not session.created and fields.get("on_conflict") != "return_existing":
         view = run(routes.client.get(session.id))
-        run(check_repeat(routes.client, view, checksum, "run", function))
+        run(check_repeat(routes.client, view, function, call, own_secrets()))
 
     answer = run(routes.get(path_of(session.id), dict[str, Raw]))
     return Raw(msgspec.json.encode(answer | {"created": session.created}))
