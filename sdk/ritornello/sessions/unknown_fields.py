@@ -1,7 +1,7 @@
 """Keeps the stored fields that a worker's classes lack, as after a rollback, when it saves a state.
 
-An object keeps them if it has the same place and class. An element of a list has no fixed place, so
-it keeps them only if it is unchanged.
+The state keeps its own. An object inside it keeps them only if it is unchanged: a new street must
+not get the old flat number.
 """
 
 from codecs import BOM_UTF8
@@ -29,25 +29,29 @@ def with_unknown_fields(chunk: bytes, stored: bytes, payload_type: PayloadType) 
 
     old = _Part(decode_without_unset(stored.removeprefix(BOM_UTF8)), payload_type.read(stored))
     new = _Part(decode_with_marks(chunk), payload_type.read(chunk))
-    _carry_over(old, new, payload_type.kind)
+    _carry_over(old, new, payload_type.kind, is_root=True)
     merged = write_with_marks(new.plain)
     # A validator may read a field that its class does not declare, such as an old name.
     return merged if write(payload_type.read(merged)) == write(new.value) else chunk
 
 
-def _carry_over(old: _Part, new: _Part, kind: Kind) -> None:
+def _carry_over(old: _Part, new: _Part, kind: Kind, *, is_root: bool = False) -> None:
     if type(old.value) is not type(new.value) or type(old.plain) is not type(new.plain):
         return
     if getattr(old.value, "__pydantic_root_model__", False):
         kind = fields_in(type(old.value))["root"].kind
-        _carry_over(_Part(old.plain, old.value.root), _Part(new.plain, new.value.root), kind)
+        roots = _Part(old.plain, old.value.root), _Part(new.plain, new.value.root)
+        _carry_over(*roots, kind, is_root=is_root)
     elif isinstance(old.plain, list):
         _carry_over_elements(old, new, kind)
     elif isinstance(old.plain, dict):
-        _carry_over_fields(old, new, kind)
+        added = _carry_over_fields(old, new, kind)
+        if added and not is_root and write(old.value) != write(new.value):
+            raise _would_lose(added)
 
 
-def _carry_over_fields(old: _Part, new: _Part, kind: Kind) -> None:
+def _carry_over_fields(old: _Part, new: _Part, kind: Kind) -> set[str]:
+    """Returns the names of the object's own unknown fields."""
     if isinstance(new.value, Mapping):
         values = dict(zip(new.plain, new.value.values(), strict=False))
     else:
@@ -55,11 +59,14 @@ def _carry_over_fields(old: _Part, new: _Part, kind: Kind) -> None:
         values = {key: getattr(new.value, names.get(key) or "", None) for key in new.plain}
     parts = {_item(key): _Part(new.plain[key], value) for key, value in values.items()}
 
+    added = set()
     for step, part_kind, plain, value in _pairs(*old, kind) or ():
         if value is _ABSENT:
+            added.add(step)
             new.plain[step] = plain
         elif step in parts:
             _carry_over(_Part(plain, value), parts[step], part_kind)
+    return added
 
 
 def _carry_over_elements(old: _Part, new: _Part, kind: Kind) -> None:
@@ -76,7 +83,11 @@ def _carry_over_elements(old: _Part, new: _Part, kind: Kind) -> None:
 
     # Without a new element, the others were certainly removed, and not changed.
     if lost and any(unmatched.values()):
-        raise NotKept(
-            "a changed element of a list would lose stored fields that its class lacks: "
-            f"{', '.join(sorted(lost))}. Deploy a worker whose class has them"
-        )
+        raise _would_lose(lost)
+
+
+def _would_lose(names: set[str]) -> NotKept:
+    return NotKept(
+        "a changed object in the state has stored fields that its class lacks: "
+        f"{', '.join(sorted(names))}. Deploy a worker whose class has them"
+    )

@@ -73,8 +73,17 @@ def read_leaving_unset(json: bytes, decode: Callable[[bytes], Any]) -> Any:  # n
             return value
         needed = _without_defaults(decode_with_marks(json), _decode(write(value)))
     except Exception:  # noqa: BLE001 - the reader may require such a field
-        return decode(without_marks(json))
+        value = decode(without_marks(json))
+        _unset_marked(value, json)
+        return value
     return value if needed == bare else decode(write(needed))
+
+
+def _unset_marked(value: object, json: bytes) -> None:
+    with suppress(Exception):  # a user's class may raise anything
+        for model, name, fields, key in _defaults_in(value, decode_with_marks(json)):
+            if key + _KEY_SUFFIX in fields:
+                model.__pydantic_fields_set__.discard(name)
 
 
 def _without_defaults(stored: Any, known: Any) -> Any:  # noqa: ANN401 - any JSON

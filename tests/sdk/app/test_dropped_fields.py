@@ -81,17 +81,22 @@ def after_saving(ritornello_server):
 def test_unknown_fields_are_kept_at_any_depth(after_saving, caplog, kind, how):
     def change(cart):
         cart.lines = [Line("c"), *reversed(cart.lines)]
-        cart.addresses["home"]["street"] = "y"
         cart.note = "ring"
         return cart
 
     assert json.loads(after_saving(kind, NEWER, change, how).data) == {
         "lines": [C, B, A],
-        "addresses": {"home": {"street": "y", "floor": 3}},
+        "addresses": NEWER["addresses"],
         "note": "ring",
         "tip": 5,
     }
     assert not caplog.records
+
+
+def test_a_changed_object_does_not_get_the_fields_of_the_old_one(after_saving):
+    job = after_saving(Cart, NEWER, lambda cart: replace(cart, addresses={"home": {"street": "y"}}))
+    assert (job.phase, json.loads(job.data)) == ("parked", NEWER)
+    assert "lacks: floor." in job.history[-1].reason
 
 
 def test_a_removed_part_takes_its_unknown_fields_along(after_saving):

@@ -478,6 +478,7 @@ def test_a_slice_that_is_only_tested_is_not_received(ritornello_server):
     def talk(session):
         messages = session.receive()
         handled.extend(message.name for message in messages[:2])
+        assert not messages[10:]
         return ritornello.Store(after=0) if messages[2:] else None
 
     with ritornello_server.run(app) as running:

@@ -364,6 +364,18 @@ def test_validators_do_not_see_unset_fields() -> None:
     assert (older.code, older.language, older.email) == ("new", "EN", None)
 
 
+def test_fields_stay_unset_if_the_reader_requires_another_one() -> None:
+    class Before(pydantic.BaseModel):
+        role: str = "user"
+        email: str | None = None
+
+    class After(Before):
+        role: str
+
+    chunk = PayloadType(Before, "ship").write(Before())
+    assert PayloadType(After, "ship").read(chunk).model_dump(exclude_unset=True) == {"role": "user"}
+
+
 def test_a_default_of_none_that_its_type_forbids_stays_unset() -> None:
     class Update(pydantic.BaseModel):
         name: str = None
