@@ -59,7 +59,7 @@ export class Park extends Error {
 
 function secondsOf(after: number | string | Date): number {
   if (after instanceof Date) return (after.getTime() - Date.now()) / 1000;
-  if (typeof after !== "string") return Number(after);
+  if (typeof after !== "string") return Number(after ?? NaN); // a missing header is null
   const date = HTTP_DATE.exec(after)?.[1];
   if (date) return secondsOf(new Date(`${date} GMT`));
   return Math.max(...after.split(", ").map(Number)); // a header may be repeated

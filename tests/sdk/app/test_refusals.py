@@ -3,6 +3,7 @@
 import json
 import urllib.error
 import urllib.request
+from functools import partial
 
 import pytest
 from pydantic import BaseModel
@@ -16,6 +17,7 @@ from ritornello.errors import (
     RitornelloError,
     RunParked,
 )
+from tests.sdk.cli.commands import Shell
 
 pytestmark = pytest.mark.live
 
@@ -79,8 +81,14 @@ def test_a_job_needs_a_group_on_each_path(ritornello_server, setting):
         ]:
             assert "needs a `group`" in request(ritornello_server, "POST", path, body)["detail"]
 
+        shell = partial(Shell(ritornello_server.url), "sessions", "send", "mail/c", "hi")
+        assert "needs a `group`" in shell("--start", '"a"').errors
+
         assert jobs_of(app) == 0
         assert mail.new("a", key="k", group="ann").result() is None
+        app.client().pause_theme("mail")
+        assert shell("--start", '"a"', "--group", "bob").status == 0
+        assert app.client().get(("mail", "c")).group == "bob"
 
 
 def test_a_policy_that_is_set_by_hand_stops_no_producer(ritornello_server):
