@@ -30,6 +30,9 @@ _NODE_MODULES = "tests/clients/node_modules"
 _PRIVATE_IMPORT = re.compile(r"from (tests\.api|ritornello_api|ritornello\.testing\.ports)\S* ")
 # Only a test that runs no example needs these private names.
 _UNUSED_IMPORT = re.compile(r"from ritornello\.cli.*")
+# This page shows ids that only the server of the release's tests gave.
+_PAGE_WITH_IDS = "docs/python/cli.md"
+_ID = re.compile(r"^[0-9a-f]{10}(?=\t|$)|(?<=\t)[0-9a-f]{10}(?=\t)", re.MULTILINE)
 _SETTINGS = """
 [pytest]
 addopts = --import-mode=importlib --tb=short --disable-warnings -p stand_ins -p no:django
@@ -47,6 +50,8 @@ def unpack_manual(folder: Path) -> None:
     for path in (folder / file for file in files):
         source = _UNUSED_IMPORT.sub("", path.read_text(encoding="utf-8"))
         path.write_text(_PRIVATE_IMPORT.sub("from stand_ins ", source), encoding="utf-8")
+    page = folder / _PAGE_WITH_IDS
+    page.write_text(_ID.sub("…", page.read_text(encoding="utf-8")), encoding="utf-8")
 
     (folder / _PORTS).rename(folder / "ports.py")
     shutil.copy(Path(__file__).with_name("stand_ins.py"), folder)

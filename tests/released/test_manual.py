@@ -12,7 +12,10 @@ from tests.support.releases import RELEASE
 pytestmark = pytest.mark.needs("history")
 
 # The name of each released test that must fail, and a quote from its upgrade step.
-EXCEPTIONS: dict[str, str] = {}
+EXCEPTIONS = {
+    f"test_pages_can_be_followed_with_one_server[{page}]": 'Set `App(errors="message")`'
+    for page in ("runs", "incidents")
+}
 
 STEPS = upgrade_steps((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
 INTERFACE = "tests/sdk/interface.txt"
