@@ -145,12 +145,16 @@ async def test_an_erasure_by_group_takes_all_that_its_runs_have_begun(tmp_path: 
 
         async def start_note() -> None:
             await note.start(marks["in a step"], key="step")
-            await note.send("sent", "more", marks["message of a step"], (marks["start of a step"],))
+            await note.send(
+                "sent", "more", marks["message of a step"], (marks["start of a step"],), group="ann"
+            )
 
         @app.function(name="order")
         async def order() -> None:
             await app.step(start_note)
-            await note.send("body", "end", marks["message of a run"], (marks["start of a run"],))
+            await note.send(
+                "body", "end", marks["message of a run"], (marks["start of a run"],), group="ann"
+            )
             await app.receive("never")
 
         async with working(app), asyncio.timeout(120):

@@ -101,7 +101,7 @@ def test_the_runs_of_a_function_are_left_alone(shell: Shell) -> None:
             until_sync(lambda: "pack" in shell.good("functions").out)
         started = pack.start()
         refused = finished(shell, "work", "pack", "--count", 1, "--", "cat")
-        assert (refused.status, "use `ritornello run`" in refused.errors) == (2, True)
+        assert (refused.status, "pack is a durable function" in refused.errors) == (1, True)
         with app.working():
             assert started.result(timeout=LONG_S) == "packed"
 
