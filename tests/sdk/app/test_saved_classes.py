@@ -159,7 +159,7 @@ def test_replace_refuses_text_whose_fields_the_payload_lacks(ritornello_server):
         if options.copies == 3:
             return Finish(options, keep="1h")
         for progress in ('{"progress": 3}', b'{"copies": 2, "progress": 3}'):
-            with pytest.raises(TypeError, match=r"progress.*Save progress with append"):
+            with pytest.raises(TypeError, match="Save progress with append"):
                 session.replace(progress)
         session.replace(session.chunks[0])
         session.replace('{"copies": 3}')

@@ -125,7 +125,7 @@ class Scene:
                 ):
                     key = f"{theme}-{len(self.keys)}-{behaviour}"
                     self.keys.append(key)
-                    group = None
+                    group = key
                     if behaviour != "hopeless" and self.chance.random() < 0.3:
                         group = str(self.chance.randrange(5))
                         self.groups[theme, group].append(key)

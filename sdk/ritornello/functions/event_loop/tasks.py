@@ -44,7 +44,7 @@ from ritornello.functions.execution.frames import (
 )
 from ritornello.functions.execution.unrecorded import warn_of_left_task
 from ritornello.functions.log import log
-from ritornello.functions.values.stored_errors import OwnNote
+from ritornello.functions.values.stored_errors import OwnNote, as_own
 from ritornello.runs.records import IO, Record
 from ritornello.sessions.bridge import running_loop
 from ritornello.verdicts import Park
@@ -714,7 +714,7 @@ class TaskActivation(Activation):
     def _step_ended(self, step: Wait, task: asyncio.Task[None]) -> None:
         del self._steps[step]
         if task.cancelled():
-            error = RuntimeError(f"{step.record} was cancelled, but not by its function")
+            error = as_own(RuntimeError(f"{step.record} was cancelled, but not by its function"))
             self.scheduler.on_failed(step, error, self.clock_ms)
         self._wake()
 

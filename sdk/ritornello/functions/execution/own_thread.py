@@ -18,6 +18,7 @@ from ritornello.functions.execution.activation import OWN_THREAD, Activation
 from ritornello.functions.execution.context import current, current_step, within
 from ritornello.functions.execution.frames import Line, callers, module_of
 from ritornello.functions.log import handled_session
+from ritornello.functions.values.stored_errors import as_own
 
 _UNSET = object()
 
@@ -58,7 +59,7 @@ def check_thread() -> None:
     """
     refuse_elsewhere()
     if blocking and current.get(_UNSET) is _UNSET and handled_session.get() is None:
-        raise RuntimeError(OWN_THREAD)
+        raise as_own(RuntimeError(OWN_THREAD))
 
 
 @cache

@@ -20,6 +20,7 @@ from ritornello.functions.execution.frames import (
 from ritornello.functions.execution.guard.watching import warn
 from ritornello.functions.execution.own_thread import refuse_elsewhere
 from ritornello.functions.log import handled_session, never_failing, warn_once
+from ritornello.functions.values.stored_errors import as_own
 
 _IN_STEP = (
     "{call} is not recorded inside {step} of {function}, so a failure or a crash repeats that "
@@ -97,7 +98,7 @@ def refuse_without_run(action: str) -> NoReturn:
     """Refuse a call that only a run's own code can make, with the advice for the caller's place."""
     refuse_elsewhere()
     if current_step.get() is None:
-        raise RuntimeError(f"only a run can {action}: start one with `start`")
+        raise as_own(RuntimeError(f"only a run can {action}: start one with `start`"))
     raise RuntimeError(
         f"only a run can {action}, and not inside a step: move the call into the function itself"
     )

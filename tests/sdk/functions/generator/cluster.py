@@ -34,6 +34,7 @@ class Session:
     stalls: int = 0  # attempts since the last record
     history: list[Cause] = field(default_factory=list)
     messages: list[SessionMessage] = field(default_factory=list)
+    checksum: str = ""
     sent: int = 0
     seen: int | None = None  # the run is due as soon as it has more messages than this
     has_new_cancel: bool = False  # whether it was cancelled after a worker last took it
@@ -69,6 +70,7 @@ class Session:
             lease_ms=None,
             deadline_ms=None,
             size_bytes=0,
+            checksum=self.checksum,
             history=tuple(self.history),
             chunks=tuple(self.chunks),
             messages=tuple(self.messages),
@@ -146,6 +148,7 @@ class Cluster:
                 raise _refused("key_conflict")
             return Message(id=found.id)
         made = self.new(fields["theme"], fields.get("key"), fields["data"], fields["repeat_after"])
+        made.checksum = fields.get("checksum", "")
         return Message(id=made.id, created=True)
 
     def new(self, theme: int, key: str | None, call: bytes, after_s: float | None) -> Session:

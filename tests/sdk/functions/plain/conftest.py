@@ -5,4 +5,4 @@ import ritornello
 
 @pytest.fixture
 def app() -> ritornello.App:
-    return ritornello.App()
+    return ritornello.App(errors="message")
