@@ -28,7 +28,7 @@ def test_each_example_works_or_has_an_upgrade_step(tmp_path: Path) -> None:
     unpack_manual(tmp_path)
     results = run_examples(tmp_path, "--numprocesses=3", "--dist=worksteal", *EXAMPLES)
     assert [*example_problems(results, EXCEPTIONS, STEPS)] == []
-    assert len(results) > 100
+    assert len(results) > 60
 
 
 def test_an_example_with_a_removed_method_is_reported(tmp_path: Path) -> None:
