@@ -69,9 +69,10 @@ def read_leaving_unset(json: bytes, decode: Callable[[bytes], Any]) -> Any:  # n
     try:
         bare = decode_without_unset(json)
         value = decode(write(bare))
-        if write_marking_unset(value) == json:  # the usual case, which saves the search
+        read = write(value)
+        if read == without_marks(json):  # the usual case, which saves the search
             return value
-        needed = _without_defaults(decode_with_marks(json), _decode(write(value)))
+        needed = _without_defaults(decode_with_marks(json), _decode(read))
     except Exception:  # noqa: BLE001 - the reader may require such a field
         value = decode(without_marks(json))
         _unset_marked(value, json)
@@ -98,10 +99,10 @@ def _without_defaults(stored: Any, known: Any) -> Any:  # noqa: ANN401 - any JSO
     fields = {}
     for key, part in stored.items():
         name = key.removesuffix(_KEY_SUFFIX)
-        if name == key:
-            fields[name] = _without_defaults(part, known_fields.get(name))
-        elif name not in known_fields or known_fields[name] != part:
-            fields[name] = _without_defaults(part, None)
+        if name != key and known_fields.get(name, ...) == part:
+            continue
+        is_leaf = type(part) not in (dict, list)  # saves the call
+        fields[name] = part if is_leaf else _without_defaults(part, known_fields.get(name))
     return fields
 
 
