@@ -307,7 +307,7 @@ test("a time may be from Temporal, or from a Retry-After header", async (context
   for (const after of [hour, end, end.toZonedDateTimeISO("Asia/Tokyo"), ...headers]) {
     assert.equal(new Later(after).seconds, 3600);
   }
-  for (const after of ["soon 1", null as never, Temporal.Now.plainDateTimeISO()]) {
+  for (const after of ["soon 1", " ", null as never, Temporal.Now.plainDateTimeISO()]) {
     assert.throws(() => new Later(after), TypeError);
   }
 });

@@ -73,16 +73,19 @@ def _carry_over_elements(old: _Part, new: _Part, kind: Kind) -> None:
     unmatched: defaultdict[bytes, deque[_Part]] = defaultdict(deque)
     for _, _, plain, value in _pairs(*new, kind) or ():
         unmatched[write(value)].append(_Part(plain, value))
+    kept = set(unmatched)
 
     lost: set[str] = set()
+    is_in_doubt = False  # one of several elements that look equal was removed
     for _, part_kind, plain, value in _pairs(*old, kind) or ():
         if equal := unmatched[write(value)]:
             _carry_over(_Part(plain, value), equal.popleft(), part_kind)
         else:
             lost.update(dropped_fields(plain, value, part_kind))
+            is_in_doubt = is_in_doubt or write(value) in kept
 
     # Without a new element, the others were certainly removed, and not changed.
-    if lost and any(unmatched.values()):
+    if lost and (is_in_doubt or any(unmatched.values())):
         raise _would_lose(lost)
 
 

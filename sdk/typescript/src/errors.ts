@@ -62,6 +62,7 @@ function secondsOf(after: number | string | Date): number {
   if (typeof after !== "string") return Number(after ?? NaN); // a missing header is null
   const date = HTTP_DATE.exec(after)?.[1];
   if (date) return secondsOf(new Date(`${date} GMT`));
+  if (!after.trim()) return NaN;
   return Math.max(...after.split(", ").map(Number)); // a header may be repeated
 }
 

@@ -99,6 +99,12 @@ def test_a_changed_object_does_not_get_the_fields_of_the_old_one(after_saving):
     assert "lacks: floor." in job.history[-1].reason
 
 
+def test_one_of_two_elements_that_look_equal_cannot_be_removed(after_saving):
+    stored = {"lines": [A | {"to": "Ada"}, A | {"to": "Bob"}]}
+    job = after_saving(Cart, stored, lambda cart: Cart(cart.lines[1:]))
+    assert (job.phase, json.loads(job.data)) == ("parked", stored)
+
+
 def test_a_removed_part_takes_its_unknown_fields_along(after_saving):
     job = after_saving(Cart, NEWER, lambda cart: Cart(cart.lines[1:]))
     assert json.loads(job.data) == {"lines": [B], "addresses": {}, "note": "", "tip": 5}

@@ -138,7 +138,7 @@ READS = {
     "a slice": (lambda got: got[:2], 2),
     "backwards": (lambda got: next(reversed(got)), 3),
     "the first, and a copy": (lambda got: (got[0], deepcopy(got)), 3),
-    "a slice beyond the last": (lambda got: got[3:], 3),
+    "a slice beyond the last": (lambda got: got[3:], 0),
 }
 
 
@@ -157,7 +157,7 @@ def test_receive_covers_the_messages_that_were_reached(client, verdict, read, co
     if verdict == Remove():
         assert [data for _, data in parked(client)] == rest
     else:
-        assert state_of(client) == ("ready" if rest else "stored", b"old", rest)
+        assert state_of(client) == ("ready" if rest and count else "stored", b"old", rest)
 
 
 def test_an_end_in_a_loop_over_a_slice_keeps_the_rest_of_the_slice(client):
@@ -478,7 +478,7 @@ def test_a_slice_that_is_only_tested_is_not_received(ritornello_server):
     def talk(session):
         messages = session.receive()
         handled.extend(message.name for message in messages[:2])
-        assert not messages[10:]
+        assert not [*messages[10:]]
         return ritornello.Store(after=0) if messages[2:] else None
 
     with ritornello_server.run(app) as running:
