@@ -121,13 +121,7 @@ class WorkerShell(Generic[A]):
         while not is_declared and not self._is_stopped:
             is_declared = await client._bridge.wait(presence.renew())
             # The server of a new folder is still starting, and its history needs the declaration.
-            # A handler's limits must wait for it too, because its theme may be a function's.
-            has_handlers = len(served) > len(definitions)
-            if not (
-                has_folder
-                or has_handlers
-                or any(definition.newest.schedule for definition in definitions)
-            ):
+            if not (has_folder or _needs_declaration(self._parts)):
                 break  # the worker can connect while its declaration is repeated
         # A run that ends before its function is declared would have no history.
         worker._is_held_back = not is_declared
@@ -140,6 +134,10 @@ class WorkerShell(Generic[A]):
         if self._parts.test_environment is None:
             self._ctrl_c = CtrlC(client._core, worker)
             self._watching = client._core.run(partial(watch_batches, client, self._parts.served))
+        if self._prepare is not None:
+            self._prepare(worker)
+        if self._is_stopped:
+            worker.stop()
 
     async def _send_limits(self, worker: AnyWorker, client: Client) -> None:
         if without_room := await send_limits(client, self._parts.served, lambda: self._is_stopped):
@@ -147,10 +145,6 @@ class WorkerShell(Generic[A]):
             self._capacity_wait = client._core.run(
                 partial(wait_for_room, client, without_room, worker)
             )
-        if self._prepare is not None:
-            self._prepare(worker)
-        if self._is_stopped:
-            worker.stop()
 
     def _add_batch_workers(self, worker: AnyWorker, client: Client) -> None:
         for definition in self._parts.served:
@@ -204,6 +198,14 @@ class WorkerShell(Generic[A]):
         self._is_stopped = True
         if self._worker is not None:
             self._worker.stop()
+
+
+def _needs_declaration(parts: AppParts) -> bool:
+    """Whether the worker has a schedule, or a handler, whose theme may belong to a function."""
+    return any(
+        not isinstance(definition, Definition) or definition.newest.schedule
+        for definition in parts.served
+    )
 
 
 def _lanes_of(parts: AppParts) -> list[Lane]:
