@@ -19,10 +19,10 @@ from ritornello.errors import (
     KeyConflict,
     LimitExceeded,
     Outcome,
-    RequestError,
     RitornelloError,
     SessionNotFound,
     TxnAborted,
+    _with_unknown_outcome,
 )
 from ritornello.fields import Fields, Seconds, Target
 from ritornello.functions.backend.access import Access
@@ -491,9 +491,7 @@ def _partly_applied(*, if_any: bool) -> Iterator[None]:
         yield
     except RitornelloError as error:
         if if_any:
-            error.outcome = Outcome.UNKNOWN
-            if isinstance(error, RequestError):
-                error.fields["outcome"] = Outcome.UNKNOWN.value
+            _with_unknown_outcome(error)
         raise
 
 
