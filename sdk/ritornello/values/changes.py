@@ -47,6 +47,10 @@ _ABSENT = object()  # in place of a part that has not come back
 _Pairs = Iterator[tuple[str, Kind, Any, Any]]
 
 
+class UnknownField(TypeError):
+    """A dict has a key that its class lacks. The cluster stores this name, but not the key."""
+
+
 def unwritable(value: Any, error: Exception) -> Fault:  # noqa: ANN401 - any value
     """Explain why a value cannot be written as JSON. `error` is the exception from the attempt."""
     if isinstance(error, RecursionError):
@@ -141,7 +145,7 @@ def change(value: Any, back: Any, kind: Kind, *, may_drop_keys: bool) -> Fault |
         for step, part_kind, before, after in pairs:
             if after is _ABSENT:
                 if not may_drop_keys:
-                    unknown = TypeError(f"{_owner(back, kind)} has no field {step!r}")
+                    unknown = UnknownField(f"{_owner(back, kind)} has no field {step!r}")
                     return Fault(where, "", unknown)
             elif not _is_plainly_kept(before, after):
                 problem = search(before, after, part_kind, where + step, is_input=is_input)

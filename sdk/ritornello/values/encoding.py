@@ -85,6 +85,12 @@ class NotKept(TypeError):
             fault = fault._replace(why=with_advice(fault.why, advice))
         return NotKept(self._subject, fault, kind=self._kind)
 
+    def reworded(self, subject: str, advice: str) -> NotKept:
+        """A copy with another subject, and with advice at its end."""
+        fault = self._fault or Fault("$", self._subject)
+        fault = fault._replace(why=f"{fault.why}. {advice}")
+        return NotKept(subject, fault, self.written, self._kind)
+
 
 class UnknownType:
     """An annotation that cannot be evaluated. Decoding fails for each value except None."""

@@ -159,7 +159,7 @@ def test_replace_refuses_text_whose_fields_the_payload_lacks(ritornello_server):
         if options.copies == 3:
             return Finish(options, keep="1h")
         for progress in ('{"progress": 3}', b'{"copies": 2, "progress": 3}'):
-            with pytest.raises(TypeError, match="Save progress with append"):
+            with pytest.raises(TypeError, match=r"progress.*Save progress with append"):
                 session.replace(progress)
         session.replace(session.chunks[0])
         session.replace('{"copies": 3}')
@@ -168,6 +168,25 @@ def test_replace_refuses_text_whose_fields_the_payload_lacks(ritornello_server):
     with ritornello_server.run(app):
         created = app.client().new("a", {"copies": 2, "newer": True}, after=0)
         assert app.client().get(created.id, wait=50).json(Options) == [Options(3)]
+
+
+@pytest.mark.parametrize(
+    ("saves_with", "reason"), [("replace", "NotKept"), ("Store", "UnknownField")]
+)
+def test_the_cluster_stores_no_key_of_a_refused_state(ritornello_server, saves_with, reason):
+    app = ritornello.sync.App()
+
+    @app.handler("a", max_attempts=1)
+    def copy(session, _options: Options):
+        if saves_with == "replace":
+            session.replace('{"ada@example.com": 3}')
+        return Store(state={"ada@example.com": 3}, after=0)
+
+    with ritornello_server.run(app):
+        parked = app.client().get(copy.new(Options(2)).id, wait=50)
+    assert parked.phase == "parked"
+    assert reason in str(parked.history)
+    assert "example.com" not in str(parked)
 
 
 @pytest.mark.parametrize(
