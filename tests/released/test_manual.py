@@ -28,7 +28,7 @@ def test_each_example_works_or_has_an_upgrade_step(tmp_path: Path) -> None:
     unpack_manual(tmp_path)
     results = run_examples(tmp_path, "--numprocesses=3", "--dist=worksteal", *EXAMPLES)
     assert [*example_problems(results, EXCEPTIONS, STEPS)] == []
-    assert len(results) > 60
+    assert len(results) >= 70  # the manual has 71, of which Django 5 skips one
 
 
 def test_an_example_with_a_removed_method_is_reported(tmp_path: Path) -> None:
@@ -45,3 +45,6 @@ def test_each_name_of_the_reference_exists_or_has_an_upgrade_step(tmp_path: Path
     released = (tmp_path / INTERFACE).read_text(encoding="utf-8")
     today = (ROOT / INTERFACE).read_text(encoding="utf-8")
     assert unexplained_removals(released, today, STEPS) == []
+
+    renamed = today.replace("def unpark(", "def resume(")
+    assert "ritornello.sync.Client.unpark" in unexplained_removals(released, renamed, [])
