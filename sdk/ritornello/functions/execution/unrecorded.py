@@ -99,9 +99,8 @@ def refuse_without_run(action: str) -> NoReturn:
     refuse_elsewhere()
     if current_step.get() is None:
         raise as_own(RuntimeError(f"only a run can {action}: start one with `start`"))
-    raise RuntimeError(
-        f"only a run can {action}, and not inside a step: move the call into the function itself"
-    )
+    advice = "move the call into the function itself"
+    raise as_own(RuntimeError(f"only a run can {action}, and not inside a step: {advice}"))
 
 
 @never_failing()
