@@ -285,6 +285,7 @@ class New(Request, tag="new", kw_only=True):
             trace = payload_checksums.with_checksum(trace, self.checksum)
         if self.parent is not None:
             trace = with_parent(trace, session_of(self.parent), follows=follows)
+
         return (
             self.theme,
             None if self.key is None else key_of(self.key),

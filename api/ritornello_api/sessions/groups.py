@@ -1,6 +1,7 @@
 """Refuses a job without a group if its handler orders or paces its jobs by group.
 
-A policy that was set by hand refuses nothing, or it could stop producers that nobody has changed.
+Only a handler's code requires a group. A manual policy does not, because it would stop producers
+whose code has not changed.
 """
 
 from ritornello_api.node.gateway import Gateway
@@ -13,7 +14,10 @@ from ritornello_state.operations import Target
 def refuse_missing_group(
     gateway: Gateway, request: requests.Request, target: Target | None = None
 ) -> None:
-    """Check a request or transaction. `target` is that of an HTTP path. Raises `Refusal`."""
+    """Raise `Refusal` if a request or transaction queues a job that lacks a required group.
+
+    Over HTTP, the path names the receiver of a message, so pass it as `target`.
+    """
     if isinstance(request, requests.Txn):
         for operation in request.operations:
             refuse_missing_group(gateway, operation)

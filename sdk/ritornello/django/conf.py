@@ -83,6 +83,7 @@ def project_app() -> App:
             is_on(arguments.get(key), "it", default=True)
     with _key("ERRORS"):
         errors_of(arguments.get("ERRORS"))
+
     with _key("LARGE_VALUES"):
         return App(**{_ARGUMENTS[key]: value for key, value in arguments.items()})
 

@@ -29,6 +29,7 @@ def kind_of_error(error: BaseException) -> str:
     name = type(error).__qualname__
     for label, read, valid in _NUMBERS:
         with suppress(Exception):  # the attribute is missing, or is a property that fails
-            if isinstance(number := read(error), int) and int(number) in valid:
+            number = read(error)
+            if isinstance(number, int) and int(number) in valid:
                 return f"{name} ({label} {int(number)})"
     return name

@@ -18,8 +18,10 @@ from ritornello.values.writers import write
 
 
 class _Part(NamedTuple):
-    plain: Any  # as JSON
-    value: Any  # as the worker reads it
+    """A part of a state, as `plain` JSON values and as the `value` that the worker reads."""
+
+    plain: Any
+    value: Any
 
 
 def with_unknown_fields(chunk: bytes, stored: bytes, payload_type: PayloadType) -> bytes:
@@ -73,7 +75,7 @@ def _carry_over_elements(old: _Part, new: _Part, kind: Kind) -> None:
     unmatched: defaultdict[bytes, deque[_Part]] = defaultdict(deque)
     for _, _, plain, value in _pairs(*new, kind) or ():
         unmatched[write(value)].append(_Part(plain, value))
-    kept = set(unmatched)
+    new_elements = set(unmatched)
 
     lost: set[str] = set()
     is_in_doubt = False  # one of several elements that look equal was removed
@@ -82,7 +84,7 @@ def _carry_over_elements(old: _Part, new: _Part, kind: Kind) -> None:
             _carry_over(_Part(plain, value), equal.popleft(), part_kind)
         else:
             lost.update(dropped_fields(plain, value, part_kind))
-            is_in_doubt = is_in_doubt or write(value) in kept
+            is_in_doubt = is_in_doubt or write(value) in new_elements
 
     # Without a new element, the others were certainly removed, and not changed.
     if lost and (is_in_doubt or any(unmatched.values())):

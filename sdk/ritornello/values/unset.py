@@ -1,7 +1,7 @@
 """Keeps the unset fields of Pydantic models unset, so that a partial update overwrites nothing.
 
 The reader may have another default, or no class at all, so the value is written too, after
-`UNSET_MARK`. That is white space, which all other JSON parsers skip.
+`UNSET_MARK`. The mark is white space, so other JSON parsers ignore it.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -64,7 +64,7 @@ def decode_without_unset(json: bytes) -> Any:  # noqa: ANN401 - any JSON
 def read_leaving_unset(json: bytes, decode: Callable[[bytes], Any]) -> Any:  # noqa: ANN401 - any value
     """Read JSON without the unset fields whose values are the reader's defaults.
 
-    So validators see what they saw in the writer: Pydantic does not validate a default.
+    Pydantic does not validate a default, so validators get the same input as in the writer.
     """
     try:
         bare = decode_without_unset(json)

@@ -103,7 +103,7 @@ class Generator:
         return Typed(self._random.choice(aliases), make)
 
     def _generic(self, depth: int, *, in_pydantic: bool) -> Typed:
-        """Forms with type variables or `Self`, and those that msgspec lacks."""
+        """Generate a type with a type variable or `Self`, or a type that msgspec cannot read."""
         kind, make = self.typed(depth, in_pydantic=in_pydantic)
 
         @dataclasses.dataclass

@@ -103,7 +103,8 @@ def check_key(definition: JobDefinition, key: str | None) -> None:
 
 
 def check_group(definition: JobDefinition, group: str | None) -> None:
-    if not group and (setting := setting_for_groups(definition.defaults.get)):
+    setting = "" if group else setting_for_groups(definition.defaults.get)
+    if setting:
         raise ValueError(
             f"{definition.name} has {setting}, so start its {definition.noun}s with group=..."
         )
@@ -197,8 +198,9 @@ class Start:
                 if first.key and (not job.created or make(job.id, first.key) in started)
             ]
             with _partly_applied(if_any=any(job.created for job in outcomes) and not self.is_one):
-                found = await self._compare(repeats)
-                if self._on_conflict == "compare" and (gone := {id for id, _ in repeats} - found):
+                equal_ids = await self._compare(repeats)
+                gone = {id for id, _ in repeats} - equal_ids
+                if self._on_conflict == "compare" and gone:
                     raise _just_ended(min(gone))  # the step's next attempt gets the key
             return outcomes[0].id if self.is_one else _pack_ids([job.id for job in outcomes])
 
@@ -288,7 +290,7 @@ class Start:
             firsts = _with_calls(firsts, partial(with_parent, access=self._access))
 
         repeated: set[str] = set()
-        if len(firsts) > 1:  # a conflict must start none of the other jobs
+        if len(firsts) > 1:  # find conflicts before any job starts
             theme = self._definition.theme
             keyed = [((theme, first.key), first) for first in firsts if first.key]
             repeated = await self._compare(keyed)
@@ -312,8 +314,8 @@ class Start:
             return jobs
         unknown = [at for at, job in enumerate(jobs) if not job.created and job.id not in repeated]
         while unknown:
-            found = await self._compare([(jobs[at].id, firsts[at]) for at in unknown])
-            gone = [at for at in unknown if jobs[at].id not in found]
+            equal_ids = await self._compare([(jobs[at].id, firsts[at]) for at in unknown])
+            gone = [at for at in unknown if jobs[at].id not in equal_ids]
             if gone and self.idempotency_key is not None:  # a repeat would get the same response
                 raise _just_ended(jobs[0].id)
 

@@ -1,8 +1,8 @@
 """Records the parent of a run or job that a step or an enqueued task begins.
 
 An erasure follows that record. A cancellation does not, because the parent's journal has no such
-child, and its code may rely on the run to go on. A run that a message starts has no parent, because
-it may serve other senders too.
+child, and its code may expect the run to continue. A run that a message starts has no parent,
+because it may serve other senders too.
 """
 
 from contextvars import ContextVar

@@ -31,7 +31,7 @@ class OwnNote(str):
 
 
 def as_own[E: Exception](error: E) -> E:
-    """Mark an error of a built-in class as one that Ritornello has worded."""
+    """Mark a built-in exception whose message is Ritornello's own, and so may be stored."""
     vars(error)[_OWN] = True
     return error
 
@@ -82,4 +82,4 @@ def _outline_of(error: BaseException, *, keeps_own: bool) -> str:
         parts.append(heading + "".join(frames) + "\n".join(lines) + "\n")
         if not text:
             hint = _NO_MESSAGE
-    return "\n".join(reversed(parts)) + hint  # as in Python, the outermost error comes last
+    return "\n".join(reversed(parts)) + hint  # Python prints the outermost error last too
