@@ -175,7 +175,7 @@ $(VENV)-site/.installed: docs/requirements.txt
 
 # The benchmarks for docs/performance.md.
 # Others: growth and sizing, and run_counts, which guards an optimisation.
-BENCHMARKS ?= peers workers failovers gray.simulated gray front_end client functions brokers activations guard operators stored memory history_search argument_search history_cost
+BENCHMARKS ?= peers workers failovers gray.simulated gray front_end client functions brokers activations guard operators stored memory history_search argument_search history_cost pauses
 # COMPILED=0 measures pure Python instead of the server of `make wheel` and the Docker image.
 COMPILED ?= 1
 # Keeps the output of each benchmark's last run, unless that run failed.
