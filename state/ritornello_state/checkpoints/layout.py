@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec, records
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL, PARKING_LEVEL
 from ritornello_state.members import Members
 from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
@@ -195,6 +195,12 @@ def level_with_results(members: Members | None) -> int:
     """The level of a state with `RESULTS_VERSION`. Two levels share it: the members decide."""
     has_risen = members is not None and members.level >= SIGNED_LEVEL
     return SIGNED_LEVEL if has_risen else RESULTS_LEVEL
+
+
+def level_with_parking(members: Members | None) -> int:
+    """The level of a state with `PARKING_VERSION`. Two levels share it: the members decide."""
+    has_risen = members is not None and members.level >= LEVEL
+    return LEVEL if has_risen else PARKING_LEVEL
 
 
 def identity_of(record: records.Record) -> Identity:

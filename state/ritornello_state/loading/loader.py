@@ -185,6 +185,8 @@ class Loader:
                 new_tables.level = layout.level_with_declarations(new_tables.members)
             elif fields[0] == layout.RESULTS_VERSION:
                 new_tables.level = layout.level_with_results(new_tables.members)
+            elif fields[0] == layout.PARKING_VERSION:
+                new_tables.level = layout.level_with_parking(new_tables.members)
             elif fields[0] != layout.LAYOUT_VERSION:
                 new_tables.level = layout.LEVEL_BY_VERSION[fields[0]]
             self._meta = item
