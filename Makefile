@@ -21,6 +21,7 @@ help: ## Show this list
 # Installing needs the network. So do it only if the environment is missing, or older than a
 # pyproject.toml.
 PROJECTS := pyproject.toml sdk/pyproject.toml
+FOR_TESTS := -e '.[login,otel,s3]' -e 'sdk[cli]' --group dev
 INSTALLING = @echo "make: installing into $(@D)"
 # uv installs the many tools in seconds. But it cannot read the settings of pip, such as a mirror.
 install = $(1)/bin/uv pip install --quiet --python $(1) $(2) || $(1)/bin/python -m pip install $(2)
@@ -41,7 +42,7 @@ $(PRODUCT): $(PROJECTS) $(VENV)/.created
 $(TOOLS): $(PROJECTS) $(VENV)/.created
 	$(INSTALLING)
 	$(BIN)/python -m pip install --quiet uv
-	$(call install,$(VENV),-e '.[dev]' -e 'sdk[cli]')
+	$(call install,$(VENV),$(FOR_TESTS))
 	@# Otherwise, each process of pytest would compile all tests of a new clone.
 	$(BIN)/python -m pytest --collect-only -q > /dev/null || true  # the tests report errors
 	@touch $(PRODUCT) $@
@@ -50,7 +51,7 @@ $(TOOLS): $(PROJECTS) $(VENV)/.created
 # so that other tests do not see its packages.
 NODE_MODULES := $(if $(shell command -v npm || true),$(patsubst %,%/node_modules/.installed,api sdk/typescript tests/clients))
 $(EXTRAS): $(TOOLS) tests/sdk/django/wagtail.txt $(NODE_MODULES)
-	$(call install,$(VENV),-e '.[browser]' -e '.[clients]')
+	$(call install,$(VENV),--group browser --group clients)
 	rm -rf $(VENV)/wagtail
 	$(call install,$(VENV),--target $(VENV)/wagtail -r tests/sdk/django/wagtail.txt)
 	@touch $@
@@ -109,7 +110,7 @@ soak: $(TOOLS) ## Load and kill nodes and workers, and look for losses and leaks
 $(VENV)-lowest/.installed: $(PROJECTS)
 	$(PYTHON) -m venv --clear $(@D)
 	$(@D)/bin/python -m pip install uv
-	$(@D)/bin/uv pip install --python $(@D) --resolution lowest-direct -e '.[dev]' -e 'sdk[cli]'
+	$(@D)/bin/uv pip install --python $(@D) --resolution lowest-direct $(FOR_TESTS)
 	@touch $@
 
 .PHONY: wheel
