@@ -87,12 +87,13 @@ endif
 
 .PHONY: test-all
 test-all: test $(EXTRAS) site ## Run `make test`, and then each other test that CI runs (20 to 40 minutes)
-	$(BIN)/python -m tests.suite --tier=rest --second-try $(SUITE)
+	$(BIN)/python -m tests.suite --tier=rest --ignore=tests/benchmarks --second-try $(SUITE)
 
-# `.ci/release --list` shows the parts, and the commit at which each has passed.
+# `.ci/release --list` shows the parts, and the commit at which each has passed. CI_LOG is the log
+# of a complete pass of CI at this commit, which then does not run again.
 PARTS ?=
 .PHONY: test-release
-test-release: ## Check a release, or run some PARTS of that check; goes on where it stopped (3 to 6 hours)
+test-release: ## Check a release, or run some PARTS of that check; goes on where it stopped (up to 6 hours)
 	.ci/release $(PARTS:%='%')
 
 MINUTES ?= 60

@@ -51,9 +51,21 @@ install_programs() {
         echo "Cannot install ${packages[*]}" >&2
 }
 
+# Prints the commit that a run of CI with these arguments tests. Prints nothing if the checkout has
+# changes, or if the run may test less than usual.
+tested_commit() {
+    local shortcuts="${*#--complete}${ONLY:-}${PYTEST_ADDOPTS:-}${TEST_SEED:-}"
+    [ -n "$shortcuts$(git status --porcelain)" ] || git rev-parse HEAD
+}
+
 # The rest is for the parts of `make test-release`.
 
 lacks() { echo "Cannot test a release: this machine lacks $1" >&2; exit 1; }
+
+# Whether a log of CI shows that all its tests have passed at this commit: shows_complete_pass FILE
+shows_complete_pass() {
+    grep "^== .*: passed at $(git rev-parse HEAD)" "$1" && ! grep '^NOT TESTED: .* of the tests' "$1"
+}
 
 prepare_release() {
     export PIP_COMPILE=0 # tests import a small part of the installed modules

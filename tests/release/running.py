@@ -1,8 +1,9 @@
 # ruff: noqa: T201 - a program of its own: it prints its progress
 """Run the parts of `make test-release` that have not passed at this commit.
 
-Parts that have passed at another commit come last. A failure does not stop the other parts. The
-exit status is 0 only if all chosen parts have passed at this commit.
+`.ci/untested` names the parts whose earlier pass still counts. Other parts that have passed at
+another commit come last. A failure does not stop the other parts. The exit status is 0 only if each
+chosen part has a pass that counts.
 """
 
 import argparse
@@ -48,7 +49,11 @@ class Status(StrEnum):
     NOT_RUN = "not run"
     SHORTENED = "passed with a shortcut"
     OLDER = "passed at another commit"
+    UNCHANGED = "unchanged since a pass"
     PASSED = "passed"
+
+
+_TESTED = (Status.UNCHANGED, Status.PASSED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +71,8 @@ class Checkout:
         self.root = root
         self.folder = root / FOLDER
         self.commit = self._git("rev-parse", "HEAD")
+        command = [root / ".ci/untested", "--unchanged"]
+        self._unchanged_patterns = subprocess.check_output(command, text=True).split()  # noqa: S603
 
     def _git(self, *arguments: str) -> str:
         command = ["git", "-C", self.root, *arguments]
@@ -85,6 +92,17 @@ class Checkout:
         unfinished.replace(self.folder / f"{name}.json")
 
     def status(self, name: str) -> Status:
+        recorded = self._recorded_status(name)
+        # An earlier pass must not hide a failure.
+        if recorded in {Status.FAILED, Status.PASSED}:
+            return recorded
+        is_unchanged = any(fnmatchcase(name, pattern) for pattern in self._unchanged_patterns)
+        return Status.UNCHANGED if is_unchanged else recorded
+
+    def has_tested(self, names: list[str]) -> bool:
+        return all(self.status(name) in _TESTED for name in names)
+
+    def _recorded_status(self, name: str) -> Status:
         record = self.record(name)
         if record is None:
             return Status.NOT_RUN
@@ -149,7 +167,7 @@ def summarize(checkout: Checkout, names: list[str]) -> None:
         print(line.rstrip())
     counts = Counter(map(checkout.status, names))
     found = ", ".join(f"{counts[one]} {one}" for one in reversed(Status) if counts[one])
-    verdict = "is fully tested" if counts[Status.PASSED] == len(names) else "is NOT fully tested"
+    verdict = "is fully tested" if checkout.has_tested(names) else "is NOT fully tested"
     print(f"Commit {checkout.commit[:8]} {verdict}: {found}.")
     if checkout.has_changed():
         print("The checkout differs from this commit. No part has tested these changes.")
@@ -178,7 +196,7 @@ def main(words: list[str], stages: list[Stage], root: Path) -> int:
         chosen += [one for one in found if one not in chosen]
     if checkout.has_changed():
         parser.error("results are recorded for a commit; commit or stash your changes")
-    due = [one for one in Status if arguments.again or one is not Status.PASSED]
+    due = [one for one in Status if arguments.again or one not in _TESTED]
     if arguments.missing:
         due = [Status.FAILED, Status.NOT_RUN]
     rounds = [[one for one in chosen if checkout.status(one) is status] for status in due]
@@ -195,4 +213,4 @@ def main(words: list[str], stages: list[Stage], root: Path) -> int:
         summarize(checkout, parts)
     if checkout.has_changed():
         return 1
-    return 0 if all(checkout.status(one) is Status.PASSED for one in chosen) else 1
+    return 0 if checkout.has_tested(chosen) else 1

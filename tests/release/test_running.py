@@ -18,6 +18,15 @@ COMMIT = (
     "git add . && git -c user.name=Test -c user.email=test@example.org -c commit.gpgsign=false "
     "commit --quiet --no-verify --allow-empty --message change"
 )
+UNTESTED = ROOT / ".ci/untested"
+ALWAYS = {"packages", "compiled", "crash", "long-live", "kubernetes", "ci"}
+PARTS = dict.fromkeys(scripts_of(STAGES), "true")
+WITHOUT_INSTALLING = """
+for name in prepare_release optimised_python install_programs find_program; do
+    eval "$name() { :; }"
+done
+make() { [[ $* != *test-all* ]] || eval "${TESTS:-}"; }
+"""
 
 
 def shell(commands: str) -> None:
@@ -31,7 +40,7 @@ def release(tmp_path, monkeypatch, capsys):
     for name in os.environ.keys() - {"PATH", "PYTEST_CURRENT_TEST"}:
         monkeypatch.delenv(name)
     shell("git init --quiet; mkdir .ci; echo 'prepare_release() { :; }' > .ci/machine.sh")
-    shell(f"echo {FOLDER} > .gitignore; {COMMIT}")
+    shell(f"cp {shlex.quote(str(UNTESTED))} .ci; echo {FOLDER} > .gitignore; {COMMIT}")
 
     def run(*words, before=(), **scripts):
         stages = [before, [Lane(dict.fromkeys("abc", "true") | scripts)]]
@@ -57,6 +66,86 @@ def test_a_pass_counts_only_for_its_commit(release):
     assert release("--missing", "[ab]") == (1, "b", summary)
     assert release("--list") == (0, "", summary)
     assert release() == (0, "ca", "fully tested: 3 passed")
+
+
+def name_a_pass_of_all_parts():
+    shell(f"sed -i.old -E 's/ [0-9a-f]{{8}} / '$(git rev-parse HEAD)' /' .ci/untested; {COMMIT}")
+
+
+def parts_that_ran():
+    return {record.stem for record in Path(FOLDER).glob("*.json")} & PARTS.keys()
+
+
+@pytest.mark.parametrize(
+    ("changed", "due"),
+    [
+        ("docs/page.md", ""),
+        ("state/ritornello_state/tables.py", "seeds long-pure soak"),
+        ("cluster/ritornello_cluster/node.py", "seeds long-pure soak"),
+        ("helm/ritornello/values.yaml", "helm-3"),
+        ("sdk/ritornello/celery/channel.py", "celery-previous celery-upstream"),
+        (
+            "sdk/pyproject.toml",
+            "lowest-live lowest-pure macos cpython celery-previous celery-upstream",
+        ),
+        ("tests/release/parts.py", " ".join(PARTS)),
+    ],
+)
+def test_some_passes_count_until_their_files_change(release, changed, due):
+    name_a_pass_of_all_parts()
+    shell(f"mkdir -p {Path(changed).parent}; echo new > {changed}; {COMMIT}")
+    status, _, summary = release(**PARTS)
+    assert (status, parts_that_ran()) == (0, ALWAYS | set(due.split()))
+    assert summary.startswith("fully tested")
+
+
+def test_a_pass_at_an_unknown_commit_does_not_count(release):
+    release(**PARTS)
+    assert parts_that_ran() == PARTS.keys()
+
+
+def test_an_earlier_pass_hides_no_failure(release):
+    name_a_pass_of_all_parts()
+    unchanged = "NOT fully tested: 1 unchanged since a pass, 3 not run"
+    assert release("soak", soak="false") == (0, "", unchanged)
+    assert release("--again", "soak", soak="false")[0] == 1
+    shell(COMMIT)
+    assert release("--list", soak="true")[2] == "NOT fully tested: 3 not run, 1 failed"
+
+
+@pytest.mark.usefixtures("release")
+def test_ci_names_the_parts_whose_files_have_changed():
+    name_a_pass_of_all_parts()
+    shell(f"mkdir compiled cluster; echo new | tee {{compiled,cluster}}/new.py; {COMMIT}")
+    printed = subprocess.check_output([".ci/untested"], text=True)
+    assert re.findall(r"PARTS='(.*)'", printed) == ["compiled", "seeds", "long-pure", "soak"]
+
+
+@pytest.mark.parametrize(
+    ("earlier_run", "is_accepted"),
+    [
+        (".ci/run", True),
+        (".ci/run --complete", True),
+        (".ci/run -k one", False),
+        ("PYTEST_ADDOPTS=-kone .ci/run", False),
+        (f".ci/run; {COMMIT}", False),
+        ("touch new.py; .ci/run; rm new.py", False),
+        (f"TESTS='{COMMIT}' .ci/run", False),
+        ("TESTS=false .ci/run || true", False),
+        ("TESTS='echo NOT TESTED: 2 of the tests, because' .ci/run", False),
+    ],
+)
+def test_only_a_complete_pass_of_ci_at_this_commit_is_accepted(
+    release, monkeypatch, earlier_run, is_accepted
+):
+    Path(".ci/machine.sh").write_text((ROOT / ".ci/machine.sh").read_text() + WITHOUT_INSTALLING)
+    shell(f"cp {shlex.quote(str(ROOT))}/.ci/run .ci; {COMMIT}")
+    shell(f"exec > .git/ci.log; {earlier_run}")
+
+    monkeypatch.setenv("CI_LOG", ".git/ci.log")
+    monkeypatch.setenv("TESTS", "false")  # so the part fails if it runs CI again
+    status, _, _ = release("ci", ci=scripts_of(STAGES)["ci"])
+    assert (status == 0) == is_accepted
 
 
 def test_lanes_run_at_the_same_time_and_stages_in_turn(release):
