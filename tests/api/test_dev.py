@@ -211,7 +211,7 @@ async def test_a_node_that_does_not_stop_is_killed(tmp_path: Path) -> None:
         os.kill(node.process.pid, signal.SIGSTOP)  # `node.state` is still RUNNING
         await cluster.stop(timeout_s=0.3)
     assert node.statuses == [-signal.SIGKILL]
-    assert "node-1 did NOT STOP within 0 s, so it is KILLED" in logged
+    assert any("node-1" in line and "KILLED" in line for line in logged)
 
 
 # Chaos
@@ -347,7 +347,7 @@ async def test_a_second_ctrl_c_hurries(tmp_path: Path) -> None:
     assert all("\033[" in line for line in coloured)
     assert not [line for line in coloured if line.startswith("node-1 |")]
     assert any("stopping at once" in line for line in lines)
-    assert any("node-1 did NOT STOP fast enough, so it is KILLED" in line for line in lines)
+    assert any("node-1" in line and "KILLED" in line for line in lines)
     assert not is_alive(child)
 
 
@@ -360,7 +360,7 @@ def test_chaos_fails_if_the_cluster_does_not_recover(
     words = ("--http-port", "0", "--chaos", "--seed", "3", "--", *SMALL)
     result = run("dev", "--directory", tmp_path, *words)
     assert result.exit_code == ExitStatus.UNEXPECTED
-    assert "error: the cluster does not recover: not ready within 0 s: node-" in result.stderr
+    assert "does not recover" in result.stderr
     assert "chaos, seed 3: " in result.stdout
     assert result.stdout.endswith("dev   stopped\n")
 

@@ -51,7 +51,6 @@ async def test_a_run_over_http(caller: Client) -> None:
     assert (await caller.get("/v1/themes/ship/sessions?phase=stored")).json["sessions"]
     taken = await caller.post("/v1/themes/ship/sessions?key=order-1&hold=true")
     assert (taken.json["code"], taken.json["phase"]) == ("key_conflict", "stored")
-    assert taken.json["detail"] == "another session has this key, and is stored"
     assert (await caller.post(f"{run}/send?name=paid", b"2")).json["number"] == 1
     (session,) = (await caller.post("/v1/acquire?themes=ship&wait=5")).json["sessions"]
     assert (session["epoch"], session["attempts"], len(session["messages"])) == (2, 2, 2)

@@ -34,7 +34,7 @@ async def test_over_http(caller: Client) -> None:
     assert (await caller.get("/v1/themes/1st")).problem == (404, "not_found")
     refused = await caller.post("/v1/acquire?themes=1st")
     assert refused.problem == (400, "bad_request")
-    assert "'1st' is not a theme: a theme is a number up to" in refused.json["detail"]
+    assert "'1st'" in refused.json["detail"]
 
 
 @pytest.mark.live

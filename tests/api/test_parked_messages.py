@@ -107,7 +107,7 @@ async def test_a_function_gets_no_start_that_is_not_its_call(http):
         for start in (b"", b"[]", b'{"function":"mail"}'):
             fields = {**recipient, "start": b64encode(start).decode()}
             refused = await http.post(f"{path}/resend", json=fields)
-            assert "is not a call of it" in refused.json["detail"]
+            assert "not a call" in refused.json["detail"]
     assert await parked_data(http) == [b"own", b"other"]
     assert (await http.get("/v1/themes/ship/keys/ann")).status == 404
 

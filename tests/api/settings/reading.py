@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_api.settings import Reading, ServerSettings, SettingsProblems, build, read_sources
+from ritornello_api.settings.table import TABLE
 
 
 def read(
@@ -27,6 +28,13 @@ def problems(reading: Reading) -> list[str]:
         build(reading)
     assert str(refused.value) == "\n".join(map(str, refused.value.problems))
     return [re.sub(r"/\S*/(?=[\w.-]+)", "", str(one)) for one in refused.value.problems]
+
+
+def names_in(text: str) -> list[str]:
+    """The flags and settings that an error or a warning names, in order and without repeats."""
+    words = re.findall(r"--[a-z-]+|\w+\.\w+", text)
+    settings = {one.full_name for one in TABLE}
+    return [word for word in dict.fromkeys(words) if word in settings or word.startswith("--")]
 
 
 def problem(reading: Reading) -> str:

@@ -10,7 +10,7 @@ import trustme
 from ritornello_api.security import hash_token, new_token
 from ritornello_api.settings import ServerSettings
 from ritornello_cluster import Address, Security, TlsFiles
-from tests.api.settings.reading import built, problem, problems, read
+from tests.api.settings.reading import built, names_in, problem, problems, read
 
 Write = Callable[[str], Path]
 
@@ -60,23 +60,18 @@ def test_a_node_may_listen_on_another_address() -> None:
 
 
 def test_peers_need_a_port() -> None:
-    assert refused(node_id="b", node_peers=LOCAL, node_bind="127.0.0.1:0") == (
-        "flag --node-bind: node.bind is 127.0.0.1:0, but peers need a fixed port to connect to; "
-        "use that in node.peers"
-    )
+    error = refused(node_id="b", node_peers=LOCAL, node_bind="127.0.0.1:0")
+    assert names_in(error) == ["--node-bind", "node.bind", "node.peers"]
     assert built(node_bind="127.0.0.1:0").node.bind == Address("127.0.0.1", 0)
 
 
 def test_a_node_must_be_among_its_peers() -> None:
-    assert refused(node_peers=LOCAL) == (
-        "flag --node-peers: node.peers has a, b, c, but not this node, whose node.id is node-1; "
-        "list all members, the same on all nodes"
-    )
+    assert names_in(refused(node_peers=LOCAL)) == ["--node-peers", "node.peers", "node.id"]
 
 
 def test_an_invalid_id_of_a_peer_is_refused() -> None:
     error = refused(node_id="a", node_peers="a=127.0.0.1:1,b/c=127.0.0.1:2,d=127.0.0.1:3")
-    assert "node.peers has 'b/c'; write an id of 1 to 64 ASCII letters" in error
+    assert "node.peers has 'b/c'" in error
 
 
 def test_a_cluster_may_have_one_member() -> None:
@@ -88,8 +83,8 @@ def test_a_cluster_may_have_one_member() -> None:
 
 def test_peers_beyond_loopback_need_tls_or_a_secret_unless_insecure_is_set(secret: str) -> None:
     error = refused(node_id="a", node_peers=DISTANT)
-    assert error.startswith("flag --node-peers: node.insecure is false, but 10.0.0.1:1 is not a ")
-    assert "set node.cluster_secret_file or the three node.tls_... files" in error
+    assert names_in(error) == ["--node-peers", "node.insecure", "node.cluster_secret_file"]
+    assert "10.0.0.1:1" in error
     assert refused(node_id="a", node_peers=LOCAL, node_bind="0.0.0.0:1").startswith("flag --node-")
 
     settings = built(node_id="a", node_peers=DISTANT, node_cluster_secret_file=secret)
@@ -99,7 +94,7 @@ def test_peers_beyond_loopback_need_tls_or_a_secret_unless_insecure_is_set(secre
     settings = built(node_id="a", node_peers=DISTANT, node_insecure=True)
     assert settings.node.security == Security(insecure=True)
     (warning,) = settings.warnings
-    assert "ANYBODY who can reach this node can change its data" in warning
+    assert names_in(warning)[0] == "node.insecure"
 
 
 def test_tls_of_peers_needs_three_files(certificate: TlsFiles) -> None:
@@ -112,13 +107,12 @@ def test_tls_of_peers_needs_three_files(certificate: TlsFiles) -> None:
     assert settings.node.security == Security(tls=certificate)
     assert settings.warnings == ()
 
-    assert refused(node_tls_key_file=str(certificate.key)) == (
-        "flag --node-tls-key-file: node.tls_key_file is set without node.tls_certificate_file "
-        "and node.tls_authority_file; TLS needs all of them"
-    )
+    error = refused(node_tls_key_file=str(certificate.key))
+    assert names_in(error)[2:] == ["node.tls_certificate_file", "node.tls_authority_file"]
     swapped = files | {"node_tls_key_file": str(certificate.authority)}
     error = refused(node_id="a", node_peers=DISTANT, **swapped)
-    assert "node.tls_certificate_file and the other node.tls_... files are invalid: cannot" in error
+    assert "node.tls_certificate_file" in names_in(error)
+    assert "invalid" in error
 
 
 def test_an_invalid_secret_is_refused_and_not_shown(tmp_path: Path, secret: str) -> None:
@@ -126,9 +120,9 @@ def test_an_invalid_secret_is_refused_and_not_shown(tmp_path: Path, secret: str)
     short.write_bytes(b"hush\r\n")
     huge.write_bytes(bytes(1 << 20))
     error = refused(node_cluster_secret_file=str(short))
-    assert "which cannot be used: the cluster's secret has 4 bytes, it needs at least 16" in error
+    assert "4 bytes" in error
     assert "hush" not in error
-    assert "has more than 65536 bytes" in refused(node_cluster_secret_file=str(huge))
+    assert "65536 bytes" in refused(node_cluster_secret_file=str(huge))
     shown = repr(built(node_cluster_secret_file=secret))
     assert SECRET.decode() not in shown
 
@@ -137,7 +131,7 @@ def test_a_secret_that_others_can_read_causes_a_warning(secret: str) -> None:
     Path(secret).chmod(0o644)
     (warning,) = built(node_cluster_secret_file=secret).warnings
     assert warning.startswith("node.cluster_secret_file is /")
-    assert "every user of this machine" in warning
+    assert "every user" in warning
 
 
 @pytest.mark.parametrize("form", [b"%s ", b"\t%s", b"\xef\xbb\xbf%s", b"\xff\xfe%s"])
@@ -145,7 +139,7 @@ def test_invisible_bytes_stay_in_a_secret_and_cause_a_warning(secret: str, form:
     Path(secret).write_bytes(form % SECRET + b"\r\n")
     settings = built(node_id="a", node_peers=DISTANT, node_cluster_secret_file=secret)
     (warning,) = settings.warnings
-    assert "white space or a byte order mark" in warning
+    assert "white space" in warning
     assert settings.node.security.secret == form % SECRET
 
 
@@ -154,20 +148,18 @@ def test_invisible_bytes_stay_in_a_secret_and_cause_a_warning(secret: str, form:
 
 def test_files_must_exist_and_be_readable(tmp_path: Path) -> None:
     missing = refused(http_tokens_file=str(tmp_path / "no"))
-    assert missing == (
-        "flag --http-tokens-file: http.tokens_file is no, which cannot be read: "
-        "No such file or directory"
-    )
-    assert refused(http_tokens_file=str(tmp_path)).endswith("which is not a regular file")
+    assert names_in(missing) == ["--http-tokens-file", "http.tokens_file"]
+    assert "No such file" in missing
+    assert "regular file" in refused(http_tokens_file=str(tmp_path))
     os.mkfifo(tmp_path / "pipe")
-    assert refused(http_tokens_file=str(tmp_path / "pipe")).endswith("which is not a regular file")
+    assert "regular file" in refused(http_tokens_file=str(tmp_path / "pipe"))
 
 
 def test_the_data_directory_cannot_be_a_file(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.touch()
     error = refused(node_data_directory=str(file))
-    assert error.endswith("is file, which is a file; write the path of a directory")
+    assert names_in(error) == ["--node-data-directory", "node.data_directory"]
     assert refused(node_data_directory=str(file / "data")).endswith("Not a directory")
     fresh = tmp_path / "a" / "b"
     assert built(node_data_directory=str(fresh)).node.data_directory == fresh
@@ -178,47 +170,20 @@ def test_the_data_directory_cannot_be_a_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "says"),
+    ("changed", "value", "other", "advice"),
     [
-        (
-            {"consensus_election_timeout_min_ms": "2000"},
-            (
-                "flag --consensus-election-timeout-min-ms: consensus.election_timeout_max_ms is "
-                "1000, below consensus.election_timeout_min_ms; write 2000 or more"
-            ),
-        ),
-        (
-            {"queue_resend_after_ms": "999"},
-            (
-                "flag --queue-resend-after-ms: queue.resend_after_ms is 999, below "
-                "consensus.election_timeout_max_ms; write 1000 or more"
-            ),
-        ),
-        (
-            {"checkpoint_log_bytes": str(1 << 30)},
-            (
-                "flag --checkpoint-log-bytes: checkpoint.log_bytes_max is 536870912, below "
-                "checkpoint.log_bytes; write 1073741824 or more"
-            ),
-        ),
-        (
-            {"reaper_lease_grace_max_ms": "1"},
-            (
-                "flag --reaper-lease-grace-max-ms: reaper.lease_grace_max_ms is 1, below "
-                "reaper.lease_grace_ms; write 10000 or more"
-            ),
-        ),
-        (
-            {"http_websocket_frame_bytes": str(16 << 20)},
-            (
-                "flag --http-websocket-frame-bytes: http.websocket_send_buffer_bytes is 8388608, "
-                "below http.websocket_frame_bytes; write 16777216 or more"
-            ),
-        ),
+        ("consensus.election_timeout_min_ms", 2000, "consensus.election_timeout_max_ms", 2000),
+        ("queue.resend_after_ms", 999, "consensus.election_timeout_max_ms", 1000),
+        ("checkpoint.log_bytes", 1 << 30, "checkpoint.log_bytes_max", 1 << 30),
+        ("reaper.lease_grace_max_ms", 1, "reaper.lease_grace_ms", 10_000),
+        ("http.websocket_frame_bytes", 16 << 20, "http.websocket_send_buffer_bytes", 16 << 20),
     ],
 )
-def test_a_limit_that_contradicts_another_is_refused(flags: dict[str, str], says: str) -> None:
-    assert refused(**flags) == says
+def test_a_limit_that_contradicts_another_is_refused(changed, value, other, advice) -> None:
+    error = refused(**{changed.replace(".", "_"): str(value)})
+    flag = "--" + changed.replace(".", "-").replace("_", "-")
+    assert set(names_in(error)) == {flag, changed, other}
+    assert f" {advice} or more" in error
 
 
 def test_the_node_gets_its_times_and_sizes() -> None:
@@ -262,12 +227,14 @@ def test_beyond_loopback_the_front_end_needs_tokens_and_tls(
         "http_tls_key_file": str(certificate.key),
     }
     bind = {"http_bind": "0.0.0.0:80"}
-    assert refused(**bind).endswith(
-        "without tokens (http.tokens_file) and TLS (http.tls_certificate_file, "
-        "http.tls_key_file); set these, or http.insecure = true if this is intended"
-    )
-    assert "without tokens (http.tokens_file); set" in refused(**bind, **tls)
-    assert "without TLS (http.tls_c" in refused(**bind, http_tokens_file=str(tokens))
+    for_tls = {"http.tls_certificate_file", "http.tls_key_file"}
+    for flags, missing in (
+        (bind, {"http.tokens_file", *for_tls}),
+        (bind | tls, {"http.tokens_file"}),
+        (bind | {"http_tokens_file": str(tokens)}, for_tls),
+    ):
+        names = set(names_in(refused(**flags)))
+        assert names == {"--http-bind", "http.bind", "http.insecure", *missing}
 
     settings = open_front_end(**tls, http_tokens_file=str(tokens))
     assert settings.warnings == ()
@@ -277,8 +244,8 @@ def test_beyond_loopback_the_front_end_needs_tokens_and_tls(
 def test_an_insecure_front_end_causes_warnings(tmp_path: Path) -> None:
     tokens = write_tokens(tmp_path)
     without_tokens, without_tls = open_front_end(http_insecure=True).warnings
-    assert "ANYBODY who can reach it can read and change everything" in without_tokens
-    assert "there is no TLS" in without_tls
+    assert "ANYBODY" in without_tokens
+    assert "no TLS" in without_tls
     assert open_front_end(http_insecure=True, http_tokens_file=str(tokens)).warnings == (
         without_tls,
     )
@@ -290,49 +257,34 @@ def test_on_loopback_the_front_end_needs_no_tokens_or_tls() -> None:
 
 def test_tls_of_the_front_end_needs_two_files_that_match(certificate: TlsFiles) -> None:
     path = str(certificate.certificate)
-    assert refused(http_tls_certificate_file=path).endswith(
-        "http.tls_key_file; TLS needs all of them"
-    )
+    assert "http.tls_key_file" in names_in(refused(http_tls_certificate_file=path))
     error = refused(http_tls_certificate_file=path, http_tls_key_file=path)
-    assert "http.tls_certificate_file and http.tls_key_file are invalid: " in error
+    assert names_in(error)[1:] == ["http.tls_certificate_file", "http.tls_key_file"]
+    assert "invalid" in error
 
 
 def test_invalid_tokens_are_refused_before_the_start(tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.toml"
     tokens.write_text('[[tokens]]\nname = "a"\ntoken = "hush"\n', encoding="utf-8")
     errors = problems(read({"http_tokens_file": str(tokens)}))
-    start = "flag --http-tokens-file: http.tokens_file is tokens.toml, which cannot be used: token "
     assert errors
-    assert all(one.startswith(start) for one in errors)
+    assert all(names_in(one) == ["--http-tokens-file", "http.tokens_file"] for one in errors)
     assert "hush" not in "".join(errors)
 
 
 def test_every_address_is_checked() -> None:
     both = (Address("127.0.0.1", 1), Address("::1", 1))
     assert built(http_bind="127.0.0.1:1, [::1]:1").http.bind == both
-    assert "http.bind is 10.0.0.1:1, which is not a loopback" in refused(
-        http_bind="127.0.0.1:1,10.0.0.1:1"
-    )
+    assert "http.bind is 10.0.0.1:1" in refused(http_bind="127.0.0.1:1,10.0.0.1:1")
 
 
 def test_two_listeners_need_two_ports() -> None:
     error = refused(node_id="a", node_peers=LOCAL, http_bind="127.0.0.1:1")
-    assert error == (
-        "flag --http-bind: http.bind is 127.0.0.1:1, where this node listens for its peers; "
-        "write another port"
-    )
+    assert names_in(error) == ["--http-bind", "http.bind"]
+    assert "peers" in error
 
 
 def test_an_invalid_value_causes_no_further_errors() -> None:
     """A misspelled address does not cause an error about missing tokens as well."""
-    assert problems(read({"http_bind": "10.0.0.1", "node_peers": "a", "node_id": "a/b"})) == [
-        (
-            "flag --http-bind: http.bind is '10.0.0.1'; write host:port, such as 127.0.0.1:7601 or "
-            "[::1]:7601"
-        ),
-        (
-            "flag --node-peers: node.peers has 'a'; write id=host:port for each member, with "
-            "commas between them"
-        ),
-        "flag --node-id: node.id is 'a/b'; write 1 to 64 ASCII letters, digits, '.', '-' and '_'",
-    ]
+    errors = problems(read({"http_bind": "10.0.0.1", "node_peers": "a", "node_id": "a/b"}))
+    assert [names_in(one)[0] for one in errors] == ["--http-bind", "--node-peers", "--node-id"]

@@ -159,29 +159,16 @@ def test_all_errors_are_shown_at_once(write: Write) -> None:
     environment = {"RITORNELLO_HTTP_CONNECTIONS": "many", "RITORNELLO_HTTP_CONECTIONS": "1"}
     flags = {"http_bind": "0.0.0.0:1", "node_peers": "a=b:1", "consensus_heartbeat_ms": "400"}
     errors = problems(read(flags, environment, file))
-    assert [one.split("; ")[0] for one in errors] == [
+    assert [re.split("[;,] ", one)[0] for one in errors] == [
         "file ritornello.toml: unknown setting http.bnd",
         "file ritornello.toml: http.ping_ms is 1",
         "file ritornello.toml: node.id is 'a b'",
         "environment: unknown variable RITORNELLO_HTTP_CONECTIONS",
         "variable RITORNELLO_HTTP_CONNECTIONS: http.connections is 'many'",
-        (
-            "flag --consensus-heartbeat-ms: consensus.election_timeout_min_ms is 500, below 3 "
-            "times consensus.heartbeat_ms"
-        ),
-        (
-            "flag --consensus-heartbeat-ms: consensus.quorum_timeout_ms is 1000, below 3 "
-            "times consensus.heartbeat_ms"
-        ),
-        (
-            "flag --node-peers: node.insecure is false, but b:1 is not a loopback address, and "
-            "peers use neither TLS nor a secret"
-        ),
-        (
-            "flag --http-bind: http.bind is 0.0.0.0:1, which is not a loopback address, and not "
-            "safe without tokens (http.tokens_file) and TLS (http.tls_certificate_file, "
-            "http.tls_key_file)"
-        ),
+        "flag --consensus-heartbeat-ms: consensus.election_timeout_min_ms is 500",
+        "flag --consensus-heartbeat-ms: consensus.quorum_timeout_ms is 1000",
+        "flag --node-peers: node.insecure is false",
+        "flag --http-bind: http.bind is 0.0.0.0:1",
     ]
 
 

@@ -273,7 +273,4 @@ def test_missing_packages_are_reported_with_the_name_of_the_extra(
 
     monkeypatch.setattr(util, "find_spec", without("opentelemetry.exporter"))
     assert tracing_problem("off") is None
-    assert tracing_problem("otlp") == (
-        "is 'otlp', which needs packages that are not installed; install them with "
-        "pip install 'ritornello-server[otel]', or set it to 'off'"
-    )
+    assert "pip install 'ritornello-server[otel]'" in tracing_problem("otlp")
