@@ -76,7 +76,6 @@ async def test_a_run_over_http(caller: Client) -> None:
 
 async def test_a_holder_gets_messages_if_it_asked_for_them(node: Running) -> None:
     async with connect(node) as old, connect(node) as new:
-        assert "functions" in new.hello["knows"]
         await new.ask("credit", themes=[], messages=True)
         for ws in (old, new):
             created = await ws.ask("new", theme=7)

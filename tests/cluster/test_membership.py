@@ -218,7 +218,7 @@ async def test_a_cluster_without_a_list_of_members_waits_for_all_nodes(tmp_path:
     async with Node(settings[0]) as first, Node(settings[1]):
         await until(lambda: first.leader and "node-3 cannot be" in first.replica.outage.reason)
         assert not first.replica.is_ready
-        with pytest.raises(MembersError, match="must be migrated to level 14, but node-3 cannot"):
+        with pytest.raises(MembersError, match="must be migrated to level 15, but node-3 cannot"):
             await first.remove_member("node-3")
 
         async with running(settings[2:]) as (last,):

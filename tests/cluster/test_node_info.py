@@ -5,7 +5,7 @@ import pytest
 
 from ritornello_cluster.node_info import NOBODY, NodeInfo, pack, unpack
 
-# The keys of release 0.11.0 that nodes use.
+# The keys of release 0.12.0 that nodes use.
 SENT = {
     "address": "10.0.0.1:7600",
     "disk": 2**63 - 1,
@@ -16,7 +16,7 @@ SENT = {
     "named": ["a", "b"],
     "log_index": 97,
     "places": {"a": "10.0.0.1:7600"},
-    "level": 14,
+    "level": 15,
     "holds_level": True,
     "is_standby": True,
     "condition": b"\x80",
@@ -30,7 +30,7 @@ def test_the_keys_on_the_wire_stay() -> None:
 
 
 def test_unknown_keys_are_ignored() -> None:
-    assert unpack({**SENT, "cluster_level": 14, "load": 0.5}, WALL_MS) == INFO
+    assert unpack({**SENT, "cluster_level": 15, "load": 0.5}, WALL_MS) == INFO
 
 
 @pytest.mark.parametrize(

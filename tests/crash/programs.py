@@ -19,15 +19,12 @@ from typing import Any
 import ritornello
 from ritornello import Finish, Remove, Session, Store
 from ritornello.errors import RunNotFound, SessionNotFound, WrongPhase
-from ritornello.functions.options import FunctionOptions
 
 HANDLERS = ("renewal", "approvals", "talk", "tally", "skip", "ask", "pipeline", "reply")
-FUNCTIONS = ("report", "debounce", "entity", "deaf", "chat", "remind", "ask_cart", "cart")
+FUNCTIONS = ("report", "debounce", "entity", "chat", "remind", "ask_cart", "cart")
 LARGE_CHARS = 60_000
 ROUND_S = 120
 RETRIES: dict[str, Any] = {"max_attempts": 1000, "repeat_ms": 200, "repeat_cap_ms": "2s"}
-if "attempts" in FunctionOptions.__annotations__:  # the names of 0.11.0
-    RETRIES = {"attempts": 1000, "pause": 0.2, "pause_max": 2}
 
 
 class Programs:
@@ -167,18 +164,6 @@ class Programs:
         await self.until_written("entity", message)
 
     # A function that never receives uses `start` only to make sure that a run is open.
-
-    async def deaf(self, number: int, position: int) -> list[int]:
-        await self.app.step(self.until_written, "sent", number)
-        await self.app.step(self.read, "sent")  # by now, the worker's node has all the messages
-        return [number, position]
-
-    async def try_deaf(self, number: int) -> None:
-        for position in range(3):
-            await self.functions["deaf"].send("key", "said", start=(number, position))
-        await self.write("sent", number)
-        arguments = await self.result("deaf")
-        assert arguments == [number, 0], f"it has run again: {arguments}"
 
     # The recipes of the manual.
 

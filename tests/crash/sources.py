@@ -4,14 +4,14 @@ import os
 from pathlib import Path
 
 from tests.support.archives import unpack_commit
-from tests.support.releases import OLDEST_SERVED
+from tests.support.releases import RELEASE
 
 _PRODUCT = ("api", "cluster", "sdk", "state")
 
 
 def unpack_release(root: Path) -> Path:
     """Put the source into an empty directory, and return that."""
-    unpack_commit(OLDEST_SERVED, root, *_PRODUCT, "tests")
+    unpack_commit(RELEASE, root, *_PRODUCT, "tests")
     return root
 
 

@@ -47,6 +47,7 @@ async def check(cluster: Cluster, recorded: clusters.Recorded) -> None:
     ("name", "part"),
     [
         ("level-1", "state.db"),  # its upgrade changes the most tables
+        ("level-14", "state.db"),  # 0.12.0 has held it at that level
         *(pytest.param(name, "/node-", marks=pytest.mark.long) for name in clusters.NAMES),
     ],
 )

@@ -89,7 +89,7 @@ async def test_a_held_level_blocks_the_migration_and_keeps_the_checkpoints(recor
             await until(
                 lambda node=node: "node-1 has `node.hold_level`" in node.replica.outage.reason
             )
-            assert "no rollback: see 'From a level below 14'" in node.replica.outage.reason
+            assert "no rollback: see 'From a level below 15'" in node.replica.outage.reason
             with pytest.raises(OperationError, match="not_applied"):
                 await node.submit(New(WORK), timeout_ms=50)
 
@@ -101,13 +101,13 @@ async def test_a_held_level_blocks_the_migration_and_keeps_the_checkpoints(recor
 
 
 @pytest.mark.live
-async def test_a_node_of_a_release_before_level_14_is_refused(tmp_path):
+async def test_a_node_of_a_release_before_level_15_is_refused(tmp_path):
     first, second, _ = trio([tmp_path / name for name in "abc"], CLUSTER)
     earlier = replace(second, replica=replace(second.replica, level=SERVED_LEVEL - 1))
     async with Node(first) as node, Node(earlier):
         await until(lambda: "node-2 runs an earlier release" in node.replica.outage.reason)
         # Nobody must upgrade the others without knowing the cost.
-        no_rollback = "no rollback: see 'From a level below 14'"
+        no_rollback = "no rollback: see 'From a level below 15'"
         assert no_rollback in node.replica.outage.reason
         helps = {warning.node: warning.help for warning in rules.of_members(node.members())}
         assert "node-2 runs an earlier release" in helps["node-2"]

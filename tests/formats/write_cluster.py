@@ -8,24 +8,27 @@ The three disks are named after what they have:
 * `whole`: all acknowledged entries;
 * `behind`: only the first entries. With `--snapshot`, the others' logs no longer reach it.
 
+With `--begun-by`, an older commit creates the cluster, which keeps that level as if it were held.
+
 `expected.json` has what the earlier commit reported after the last acknowledged entry.
 """
 
+import argparse
 import asyncio
 import json
-import sys
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from ritornello_state import Cause
-from ritornello_state.operations import Acquire, Append, New, Remove, RemoveMany, Store
+from ritornello_state.operations import Acquire, Append, Cancel, New, Remove, Store
 from ritornello_state.records import UNSTARTED
 from tests.crash.history import WORK
 from tests.crash.processes import LONG_LOG_BYTES, Cluster, Server
 from tests.formats.clusters import UNCOMMITTED
 from tests.support.archives import pack, unpack_commit
 
+_PARTS = ("api", "cluster", "sdk", "state", "tests")
 _HOUR_MS = 3_600_000
 _PADDING = 99  # the theme of the sessions that only fill the log
 
@@ -56,7 +59,7 @@ async def dump(server: Server):
 
 
 async def write_tail(leader: Server) -> None:
-    """Write entries whose results differ by the rules of level 14."""
+    """Write entries whose results differ by today's rules."""
     # Below level 12, an interrupted session goes to the back of its queue.
     await submit(leader, Store(*await acquire(leader), 0, Cause.SHUTDOWN))
     held = await acquire(leader)
@@ -66,9 +69,9 @@ async def write_tail(leader: Server) -> None:
     # Below level 14, a hand-back with a delay is an ordinary shutdown, or is refused.
     await submit(leader, Store(*await acquire(leader), _HOUR_MS, Cause.SHUTDOWN, UNSTARTED))
 
-    # A refused operation is in the log too.
+    # A refused operation is in the log too. From level 15 on, the Store would remove the job.
     id, epoch = await acquire(leader)
-    assert await submit(leader, RemoveMany((id,), (epoch,))) is None
+    assert await submit(leader, Cancel(id)) is None
     assert await submit(leader, Store(id, epoch, _HOUR_MS))
 
 
@@ -113,18 +116,25 @@ async def record(cluster: Cluster, *, needs_snapshot: bool):
     }
 
 
-async def run(source: Path, disks: Path, *, needs_snapshot: bool):
+async def run(first: Path, source: Path, disks: Path, *, needs_snapshot: bool):
     async with Cluster(disks) as cluster:
         for server in cluster:
+            server.root = first
+        await cluster.start()
+        await cluster.settle()
+        # The level would rise only after a minute with all nodes.
+        for server in cluster:
+            await server.stop()
             server.root = source
         return await record(cluster, needs_snapshot=needs_snapshot)
 
 
-def write(commit: str, folder: Path, *, needs_snapshot: bool) -> None:
+def write(commit: str, folder: Path, *, begun_by: str | None, needs_snapshot: bool) -> None:
     with TemporaryDirectory() as name:
-        source, disks = Path(name) / "source", Path(name) / "disks"
-        unpack_commit(commit, source, "api", "cluster", "state", "tests")
-        expected = asyncio.run(run(source, disks, needs_snapshot=needs_snapshot))
+        first, source, disks = (Path(name) / part for part in ("first", "source", "disks"))
+        unpack_commit(begun_by or commit, first, *_PARTS)
+        unpack_commit(commit, source, *_PARTS)
+        expected = asyncio.run(run(first, source, disks, needs_snapshot=needs_snapshot))
         folder.mkdir(parents=True)
         pack([disks / node for node in expected["nodes"].values()], folder / "data.tar.xz")
     text = json.dumps({"commit": commit, **expected}, sort_keys=True)
@@ -132,4 +142,9 @@ def write(commit: str, folder: Path, *, needs_snapshot: bool) -> None:
 
 
 if __name__ == "__main__":
-    write(sys.argv[1], Path(sys.argv[2]), needs_snapshot="--snapshot" in sys.argv)
+    parser = argparse.ArgumentParser()
+    parser.add_argument("commit")
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--begun-by")
+    parser.add_argument("--snapshot", action="store_true", dest="needs_snapshot")
+    write(**vars(parser.parse_args()))

@@ -156,7 +156,7 @@ class Talker(Caller):
         await self.pause(STALL_S if stalls else self.random.uniform(0, 0.3))
         if ignores:
             await self.complete(turn, ask.Remove(*turn), 0)
-        else:  # a worker of 0.11.0 may send no `handled`
+        else:  # `handled` is optional
             await self.end_turn(turn, self.random.choice((handled, None)))
 
     def receive(self, machine: StateMachine, turn: Turn) -> int:

@@ -11,7 +11,7 @@ WITH_CONVERSATIONS = 10
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [11, 12, 13])
+@pytest.mark.parametrize("level", [11, 12, 13, 14])
 @pytest.mark.parametrize("seed", [0, 3, WITH_CONVERSATIONS])
 def test_every_promise_holds_across_a_migration(seed: int, level: int) -> None:
     levels = set()

@@ -5,7 +5,7 @@
             await place.make(move)
             ...  # use `place.url`, with the app's new code if `place.is_new`
 
-A deployment or a rollback changes only the app, because today's workers need today's level.
+A deployment or a rollback changes only the app.
 `tests/crash/test_messages.py` upgrades the nodes too.
 
 Each generator has the mark `data`, by which `make search` finds it.

@@ -6,17 +6,15 @@ from ritornello_state.operations import Abandon, Received
 
 
 def abandon_of(
-    gateway: Gateway, request: Remove, held: dict[int, int], cancelled: dict[int, int]
+    gateway: Gateway, request: Remove, held: dict[int, int]
 ) -> Abandon | Received | None:
-    """The operation, if a connection removes a schedule that it holds without cancelling it."""
+    """The operation, if a connection removes a schedule that it holds."""
     target = request.target
     session_id = target if isinstance(target, int) else gateway.session_id(target)
     if session_id not in held or not gateway.is_schedule(session_id):
         return None
     epoch = held[session_id]
-    if request.epoch is None:  # a client that cancels a run first tries without an epoch
-        cancelled[session_id] = epoch
-    if request.epoch != epoch or cancelled.pop(session_id, 0) == epoch or request.idempotency_key:
+    if request.epoch != epoch or request.idempotency_key:
         return None
     abandon = Abandon(session_id, epoch, request.if_revision)
     return abandon if request.received is None else Received(tuple(request.received), abandon)

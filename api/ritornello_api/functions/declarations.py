@@ -47,9 +47,9 @@ class Schedule(Struct, frozen=True, kw_only=True):
 class Declaration(Struct, frozen=True, kw_only=True):
     """One version of a function.
 
-    `attempts` is null if there is no limit. `undo` is false only for old workers.
+    `attempts` is null if there is no limit. Only nodes of 0.12.0 read `undo`.
     `history` says how long the details of ended runs are kept: not at all (`summary`), for
-    `keep_ms` (`keep`), or as long as the summary (`full`). Old workers may send `minimal`,
+    `keep_ms` (`keep`), or as long as the summary (`full`). Old declarations have `minimal`,
     which means `summary`. `schema` is a JSON Schema of the arguments, for forms and validation.
     The runs of a `sealed` function cannot be started over HTTP. In local mode, workers report the
     function's `file`, to warn if another script has a function of the same name.

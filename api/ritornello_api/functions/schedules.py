@@ -104,8 +104,7 @@ def end_unserved(gateway: Gateway, worker: Worker) -> Iterator[Abandon | Receive
             _log.warning("ending the schedule of %s, which has no worker", call.function)
             abandon = Abandon(session.session_id, None, session.revision)
             # A message can still arrive, without changing the revision. `Received` keeps it.
-            received = Received(tuple(message.number for message in used), abandon)
-            yield received if gateway.level >= Received.since else abandon
+            yield Received(tuple(message.number for message in used), abandon)
 
 
 def bring_back(gateway: Gateway, theme: int) -> New | None:

@@ -31,14 +31,13 @@ from ritornello_api.schemas.identifiers import (
     THEME_PATTERN,
     session_number,
 )
-from ritornello_api.schemas.problems import NoRecipient, bad_request, needs_level, refusal
+from ritornello_api.schemas.problems import NoRecipient, bad_request, refusal
 from ritornello_api.schemas.reserved import RESERVED_THEME, check_message
 from ritornello_api.schemas.times import TIME_PATTERN, is_date
 from ritornello_state import Cause, OnConflict, Operation, encode_fields
 from ritornello_state import operations as op
 from ritornello_state.codec import ARRAY_LENGTH_MAX
 from ritornello_state.errors import Failure, SessionNotFound, TxnAborted
-from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import (
     DAY_MS,
     LINK_TARGETS_MAX,
@@ -262,13 +261,6 @@ class New(Request, tag="new", kw_only=True):
     @property
     def may_have_date(self) -> bool:
         return may_be_date(self.repeat_after)
-
-    def fit_to(self, level: int) -> None:
-        """Drop `checksum` and refuse `parent` while a node may take them for a trace context."""
-        if level < PARKING_LEVEL:
-            self.checksum = None
-            if self.parent is not None:
-                raise refusal("unknown_operation", needs_level("parent", PARKING_LEVEL))
 
     def fields(self, consumer: bytes | None, *, follows: bool = False) -> Fields:
         if self.until_used and self.idempotency_key is None:

@@ -83,7 +83,6 @@ class Hello(Struct, kw_only=True):
     frame_requests: int  # maximum number of requests in a frame
     requests_in_flight: int  # number of unanswered requests above which the server stops reading
     unread_bytes: int  # size of unread sessions above which the server stops reading
-    knows: list[str]  # supported features that the first version did not have
     level: int  # the cluster's level
 
 

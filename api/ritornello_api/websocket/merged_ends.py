@@ -23,7 +23,6 @@ from ritornello_state import operations as op
 from ritornello_state.limits import MERGED_RESULTS_BYTES, REMOVED_MAX
 
 _MERGED_MIN: Final = 2
-_RESULTS_LEVEL: Final = op.GROWN[op.RemoveMany]
 
 _Kept = tuple[bytes, int]  # a result, and its `keep_ms`
 
@@ -107,7 +106,7 @@ class EndMerger:
             result = None
             if type(request) is Finish:
                 result = _result_of(request)
-                if result is None or self._gateway.level < _RESULTS_LEVEL:
+                if result is None:
                     break
                 results_bytes += len(result[0])
                 if results_bytes > MERGED_RESULTS_BYTES:

@@ -6,10 +6,9 @@ force, or if it has not begun: calling its function would start the work.
 
 from collections.abc import Iterable
 
-import msgspec
 from msgspec.structs import replace
 
-from .records import CANCEL, CLEANUP, Call, Record, call_of, record_of
+from .records import CANCEL, Call, Record, call_of, record_of
 from .repairs import Operation, waking
 from .sessions import Session
 
@@ -42,14 +41,6 @@ def request(session: Session) -> list[Operation]:
     """
     message = {"op": "send", "id": session.id, "name": CANCEL}
     return [waking(session), message] if is_at_rest(session) else [message]
-
-
-def interruption(session: Session) -> list[Operation]:
-    """Like `request`, for an active run whose worker does not look for the message."""
-    held = {"id": session.id, "epoch": session.epoch}
-    note = {"op": "append", **held, "data": msgspec.json.encode(CLEANUP)}  # its worker has not
-    store = {"op": "store", **held, "repeat_after": 0.0, "cause": "shutdown", "reason": "cancelled"}
-    return [note, store, *request(session)]
 
 
 def is_request(operations: list[Operation]) -> bool:

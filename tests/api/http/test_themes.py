@@ -1,7 +1,5 @@
 """Themes over HTTP."""
 
-from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -9,8 +7,7 @@ import pytest
 
 from ritornello_api.http.policies import PolicyView
 from ritornello_state.policy import POLICY_RANGES
-from tests.api.http.client import Client, client
-from tests.api.servers import REPLICA, server
+from tests.api.http.client import Client
 
 pytestmark = pytest.mark.live
 
@@ -142,14 +139,3 @@ async def test_a_group_has_its_own_rate(caller: Client) -> None:
     acquired = await caller.post("/v1/acquire?themes=7&count=10&wait=5")
     assert [one["group"] for one in acquired.json["sessions"]] == ["ann", "bob"]
     assert (await caller.get(last.headers["Location"])).json["held_back"] == "group"
-
-
-async def test_a_new_setting_names_its_level(tmp_path: Path) -> None:
-    rate = {"max_starts_per_minute_per_group": 1}
-    async with server(tmp_path, replica=replace(REPLICA, level=14)) as node, client(node) as http:
-        for refused in (
-            await http.patch(POLICY, json=rate),
-            await http.put(f"{THEME}/defaults", json=rate),
-        ):
-            assert refused.status == 400
-            assert "`max_starts_per_minute_per_group` needs level 15" in refused.json["detail"]

@@ -2,20 +2,17 @@
 
 import asyncio
 from collections import Counter
-from dataclasses import replace
 from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
-from aiohttp import ClientSession
 from sqlalchemy import MetaData, create_engine
 
 from ritornello import App, Park, Session
 from ritornello.sqlalchemy import Outbox
 from tests.api.http.client import Client, client
-from tests.api.servers import REPLICA, server
 from tests.sdk.functions.working import ended, stored, working
 from tests.support.markers import answers_of, files_in, marker, places_in
 from tests.support.moves import Move, Place
@@ -152,26 +149,6 @@ async def test_a_parent_changes_nothing_that_a_consumer_sees(
 
     refused = await http.post("/v1/themes/mail/sessions?repeat_after=0&parent=nobody", b"")
     assert refused.status == 400
-
-
-async def test_a_parent_is_refused_while_a_rollback_is_possible(tmp_path: Path) -> None:
-    operation = {"op": "new", "theme": 7, "repeat_after": 0, "parent": "2f"}
-    txn = {"op": "txn", "operations": [operation]}
-    async with server(tmp_path, replica=replace(REPLICA, level=14)) as node, client(node) as http:
-        refusals = [
-            (await http.post("/v1/themes/7/sessions?repeat_after=0&parent=2f", b"")).json,
-            (await http.post("/v1/txn", json={"operations": [operation]})).json,
-        ]
-        async with (
-            ClientSession(node.url) as web,
-            web.ws_connect("/v1/operate", protocols=["ritornello.json.v1"]) as socket,
-        ):
-            await socket.receive_json()  # the hello
-            for request in (operation, txn):
-                await socket.send_json(request)
-                refusals.append((await socket.receive_json())["error"])
-        assert all("`parent` needs level 15" in refusal["detail"] for refusal in refusals)
-        assert (await http.get("/v1/sessions")).json["sessions"] == []
 
 
 @pytest.mark.parametrize("fate", ["kept", "removed"])

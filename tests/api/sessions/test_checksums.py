@@ -1,12 +1,10 @@
 """A session keeps the checksum that its creator has sent."""
 
-from dataclasses import replace
-
 import pytest
 from aiohttp import ClientSession
 
 from tests.api.http.client import client
-from tests.api.servers import REPLICA, server
+from tests.api.servers import server
 
 pytestmark = pytest.mark.live
 
@@ -14,10 +12,8 @@ CHECKSUM = "0123456789abcdef"
 NEW = {"op": "new", "theme": 7, "repeat_after": 0, "checksum": CHECKSUM}
 
 
-@pytest.mark.parametrize(("level", "kept"), [(14, None), (15, CHECKSUM)])
-async def test_each_interface_keeps_it_from_level_15_on(tmp_path, level, kept):
-    replica = replace(REPLICA, level=level)
-    async with server(tmp_path, replica=replica) as node, client(node) as http:
+async def test_each_interface_keeps_it(tmp_path):
+    async with server(tmp_path) as node, client(node) as http:
         await http.post(f"/v1/themes/7/sessions?repeat_after=0&checksum={CHECKSUM}", b"")
         await http.post("/v1/txn", json={"operations": [NEW]})
         async with (
@@ -30,7 +26,7 @@ async def test_each_interface_keeps_it_from_level_15_on(tmp_path, level, kept):
                 await socket.receive_json()
 
         sessions = (await http.get("/v1/sessions")).json["sessions"]
-        assert [session.get("checksum") for session in sessions] == [kept] * 4
+        assert [session.get("checksum") for session in sessions] == [CHECKSUM] * 4
         assert not any("traceparent" in session for session in sessions)
 
 

@@ -238,7 +238,6 @@ def test_a_single_answer_is_not_in_a_list() -> None:
         frame_requests=2,
         requests_in_flight=3,
         unread_bytes=4,
-        knows=[],
         level=1,
     )
     (frame,) = CODECS[JSON].encode([hello], 1000)

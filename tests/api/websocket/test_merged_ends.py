@@ -15,7 +15,6 @@ from ritornello_cluster.double_queue import ENVELOPE_BYTES
 from ritornello_cluster.failures import TimedOut
 from ritornello_state import Applied, Phase, encode
 from ritornello_state import operations as op
-from ritornello_state.levels import PARKING_LEVEL
 from ritornello_state.limits import LIMIT_RANGES, MERGED_RESULTS_BYTES, REMOVED_MAX
 from tests.api.servers import HTTP, Running, server
 from tests.api.websocket.clients import Client, connect
@@ -153,17 +152,6 @@ async def test_metrics_count_each_end(node: Running, ws: Client, verdict: str) -
     assert recorder.merged_count == 99
     assert after.operations - before.operations >= 100
     assert after.answered - before.answered >= 100
-
-
-async def test_results_are_not_merged_below_their_level(
-    node: Running, ws: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    held = await hold(ws, 10)
-    recorder = Recorder(node)
-    monkeypatch.setattr(type(node.front.gateway), "level", PARKING_LEVEL - 1)
-    verdicts = ["finish"] * 5 + ["remove"] * 5
-    await ws.ask_all(*(ws.request(name, **one) for name, one in zip(verdicts, held, strict=True)))
-    assert recorder.merged_count == 4
 
 
 def test_the_largest_merged_operation_fits_into_the_smallest_batch() -> None:

@@ -54,7 +54,6 @@ async def test_hello_names_the_node_and_its_limits(node: Running, protocol: str)
             "frame_requests": FRAME_REQUESTS_MAX,
             "requests_in_flight": settings.websocket_requests_in_flight,
             "unread_bytes": settings.websocket_send_buffer_bytes,
-            "knows": ["heard", "was", "functions", "links"],
             "level": LEVEL,
         }
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.support import archives
 
-NAMES = ("level-1", "level-3", "level-11", "level-13")
+NAMES = ("level-1", "level-3", "level-11", "level-13", "level-14")
 UNCOMMITTED = b"unknown"  # the data of the session in the leader's last entry
 
 

@@ -1,12 +1,8 @@
 """A cancel is a request: what it does to functions without any option."""
 
 import asyncio
-import os
-import sys
 import threading
-import time
 from contextlib import asynccontextmanager, suppress
-from subprocess import PIPE, Popen
 
 import pytest
 
@@ -15,8 +11,6 @@ import ritornello.sync
 from ritornello import Later, Park
 from ritornello.errors import RunNotFound, RunParked, WrongPhase
 from tests.sdk.functions.working import working
-from tests.support.archives import unpack_commit
-from tests.support.releases import OLDEST_SERVED
 from tests.support.waiting import until, until_sync
 
 pytestmark = pytest.mark.live
@@ -140,7 +134,7 @@ async def test_a_cancel_does_not_start_a_run_without_steps(
         run = await mail.start(after=0 if first else "7d")
         await running.advance("1m")
         calls_before = len(calls)
-        if by_message:  # as a client of 0.11.0 does it
+        if by_message:
             await client.send(run.id, "ritornello.cancel")
             if isinstance(first, Park):
                 await run.unpark()
@@ -355,121 +349,6 @@ def test_a_cancel_after_its_round_does_not_reach_the_next_one(ritornello_server)
         client.send(("report", "schedule"), "ritornello.cancel")
         running.advance("2h")
     assert done == ["report"] * 3
-
-
-RELEASED_WORKER = """
-import sys
-import time
-import ritornello.sync
-
-app = ritornello.sync.App(sys.argv[1])
-
-@app.function
-def hold() -> None:
-    try:
-        app.step(time.sleep, float(sys.argv[2]))
-        app.step(print, "charge", flush=True)
-        app.receive("paid")
-    finally:
-        app.step(print, "release", flush=True)
-
-with app.working():
-    sys.stdin.read()
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.needs("history")
-@pytest.mark.parametrize("phase", ["waiting", "running"])
-def test_a_released_worker_hands_a_cancelled_run_back(ritornello_server, tmp_path, phase):
-    app = ritornello.sync.App(ritornello_server.url)
-    done = []
-    is_busy, may_go_on = threading.Event(), threading.Event()
-    pause_s = 3.0 if phase == "running" else 0.0
-
-    @app.function
-    def hold() -> None:
-        try:
-            app.step(time.sleep, pause_s)
-            app.step(print, "charge", flush=True)
-            app.receive("paid")
-        finally:
-            app.step(done.append, "release")
-
-    @app.function
-    def block() -> None:
-        is_busy.set()
-        assert may_go_on.wait(120)
-
-    unpack_commit(OLDEST_SERVED, tmp_path, "sdk")
-    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, str(pause_s)]
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
-    worker = Popen(command, env=environment, stdin=PIPE, stdout=PIPE)  # noqa: S603
-    with worker, app.working(concurrency=1):
-        try:
-            block.start()  # so only the released worker can take the run
-            assert is_busy.wait(60)
-            run = hold.start()
-            until_sync(lambda: run.status().phase == phase)
-            run.cancel()
-            until_sync(lambda: "code fits" in run.status().summary)
-        finally:
-            may_go_on.set()
-        with pytest.raises(RunNotFound):
-            run.result(60)
-        printed, _ = worker.communicate(timeout=60)
-    assert done == ["release"]
-    assert printed.split() == ([b"charge"] if phase == "waiting" else [])
-
-
-@pytest.mark.slow
-@pytest.mark.needs("history")
-def test_beside_a_released_worker_a_cancel_still_waits_for_the_step(ritornello_server, tmp_path):
-    app = ritornello.sync.App(ritornello_server.url)
-    has_begun, may_end = threading.Event(), threading.Event()
-
-    @app.function
-    def hold() -> None:
-        app.step(lambda: has_begun.set() or may_end.wait(120))
-
-    unpack_commit(OLDEST_SERVED, tmp_path, "sdk")
-    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, "0"]
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
-    with app.working(concurrency=1), ritornello_server.sync_client() as client:
-        run = hold.start()
-        assert has_begun.wait(60)
-        with Popen(command, env=environment, stdin=PIPE, stdout=PIPE) as worker:  # noqa: S603
-            try:
-                hold.start()
-                assert worker.stdout.readline() == b"charge\n"
-                run.cancel()
-                assert not client.get(run.id).history, "the attempt goes on"
-            finally:
-                may_end.set()
-
-
-@pytest.mark.slow
-@pytest.mark.needs("history")
-def test_a_cancel_takes_a_child_from_a_released_worker(ritornello_server, tmp_path):
-    app = ritornello.sync.App(ritornello_server.url)
-    hold = ritornello.sync.App(ritornello_server.url).function(name="hold")(lambda: None)
-
-    @app.function
-    def order() -> None:
-        hold.start(key="a").result()
-
-    unpack_commit(OLDEST_SERVED, tmp_path, "sdk")
-    command = [sys.executable, "-c", RELEASED_WORKER, ritornello_server.url, "3"]
-    environment = os.environ | {"PYTHONPATH": str(tmp_path / "sdk")}
-    with app.working():
-        run = order.start()
-        until_sync(lambda: run.status().phase == "waiting")
-        child = hold.get("a")
-        with Popen(command, env=environment, stdin=PIPE, stdout=PIPE) as worker:  # noqa: S603
-            until_sync(lambda: child.status().phase == "running")
-            run.cancel()
-            until_sync(lambda: child.status().phase not in {"running", "ready"})
-            assert worker.communicate(timeout=60)[0] == b""
 
 
 @pytest.mark.parametrize("force", [False, True])

@@ -31,7 +31,7 @@ from tests.sdk.cli.probes import IMPATIENT, wait_for
 from tests.sdk.docs.pages import PAGES, run_shell, sections
 from tests.support.archives import unpack_commit
 from tests.support.markers import files_in, marker, places_in
-from tests.support.releases import OLDEST_SERVED
+from tests.support.releases import RELEASE
 from tests.support.waiting import until_sync
 
 pytestmark = [pytest.mark.live, pytest.mark.timeout(240)]
@@ -180,17 +180,13 @@ def test_a_program_takes_over_the_folder_of_the_release_and_shares_it(
     python: Python, tmp_path: Path
 ) -> None:
     parts = ("sdk", "api", "cluster", "state")
-    unpack_commit(OLDEST_SERVED, tmp_path, *parts)
+    unpack_commit(RELEASE, tmp_path, *parts)
     old = os.environ | {"PYTHONPATH": os.pathsep.join(str(tmp_path / one) for one in parts)}
-    Path("shop.py").write_text(SHOP.replace("repeat_ms=100", ""))  # the release has another name
+    Path("shop.py").write_text(SHOP)
     before = python(env=old)
     assert works(before, 1)
     before.communicate()
     until_sync(lambda: not server())
-
-    # The level must rise sooner than in a cluster, which takes a minute.
-    at_once = "with app.working(): double.start(2).result(timeout=50)"
-    assert python("-c", f"from shop import *\n{at_once}").wait(LONG_S) == 0
 
     first = python()
     assert works(first, 3)

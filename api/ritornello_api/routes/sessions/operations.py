@@ -17,7 +17,6 @@ from ritornello_api.schemas.problems import (
     DRAINING,
     Refusal,
     bad_request,
-    check_bring_forward,
     refusal,
 )
 from ritornello_api.schemas.responses import SessionsAnswer, SessionView
@@ -44,7 +43,6 @@ async def create(call: Call) -> web.Response:
     theme = call.allowed_theme()
     request = await call.body(requests.New, theme=theme)
     check_enqueuing(call.front.gateway, call.principal, request)
-    request.fit_to(call.front.gateway.level)
     call.trace((request,))
     encoded = request.encoded(call.consumer)
     _check_hold(request)
@@ -267,7 +265,6 @@ async def bring_forward(call: Call) -> web.Response:
     """
     target = call.target
     request = await call.body(requests.BringForward)
-    check_bring_forward(call.front.gateway.level)
     return call.result(await call.operate(target, request))
 
 
@@ -305,7 +302,6 @@ async def transact(call: Call) -> web.Response:
     for operation in request.operations:
         call.front.mask_reason(operation)
         if isinstance(operation, requests.New):
-            operation.fit_to(call.front.gateway.level)
             _check_hold(operation)
     done: Done = await call.submit(
         request.encoded(call.consumer),

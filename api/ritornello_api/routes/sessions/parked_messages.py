@@ -12,7 +12,7 @@ from ritornello_api.runs.causes import is_run
 from ritornello_api.schemas import requests
 from ritornello_api.schemas.conversions import key_of
 from ritornello_api.schemas.identifiers import key_text, session_number, session_text
-from ritornello_api.schemas.problems import Refusal, bad_request, needs_level, refusal
+from ritornello_api.schemas.problems import Refusal, bad_request, refusal
 from ritornello_api.schemas.responses import AsJson
 from ritornello_api.sessions import parked_messages
 from ritornello_api.sessions.parked_messages import Parked
@@ -20,7 +20,7 @@ from ritornello_api.telemetry.audit import DONE
 from ritornello_runs.answers import NO_VALUE
 from ritornello_runs.records import call_of
 from ritornello_state import Done
-from ritornello_state.operations import ParkMessage, Target
+from ritornello_state.operations import Target
 from ritornello_state.parked_messages import ParkedMessage
 
 _PAGE = 100
@@ -97,8 +97,6 @@ def _find_recipient(gateway: Gateway, target: Target, number: int) -> int:
     session = gateway.state.session(target)
     if session is None:
         raise Refusal(NOT_FOUND)
-    if gateway.level < ParkMessage.since:
-        raise refusal("unknown_operation", needs_level("park_message", ParkMessage.since))
     if is_run(session):
         raise bad_request("this is a run: let its function catch `InvalidMessage`, and unpark it")
     if all(message.number != number for message in gateway.state.messages(session.session_id)):

@@ -52,7 +52,7 @@ def declaration_of(definition: Definition) -> dict[str, Any]:
         "parameters": parameters,
         "doc": one_line(first_line)[:_DOC_CHARS],
         "attempts": ceil(attempts) if attempts < _ATTEMPTS_MAX else None,
-        "undo": True,  # so callers of 0.11.0 do not remove a run that they cancel
+        "undo": True,  # without it, nodes of 0.12.0 remove a cancelled run at once
         "keep_ms": round(definition.keep_s * 1000),
         "history": definition.history,
         "schedule": None if schedule is None else msgspec.to_builtins(schedule.declared),

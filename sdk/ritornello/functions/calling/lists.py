@@ -10,7 +10,6 @@ from msgspec import Struct, to_builtins
 from ritornello.functions.backend.routes import Routes, parsed
 from ritornello.functions.execution.context import current, refuse
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
-from ritornello.system.times import duration_s
 
 
 class RunFilter(TypedDict, total=False):
@@ -106,8 +105,6 @@ def _text(name: str, value: object) -> str:
 
     if not isinstance(value, str):
         raise TypeError(f"{name} must be text, not {type(value).__name__}")
-    if name == "older_than":
-        duration_s(value)  # raises for `6M`, which a 0.11.0 server reads as minutes
     return value
 
 
