@@ -1,8 +1,7 @@
 """Encoding and decoding. The files in `golden/` fix the bytes for all later versions.
 
-Each entry of a golden file has the `repr` of the value behind a `#`, and a line with its name and
-its bytes. `--rewrite` updates the files. A changed line is an incompatible change of the format,
-unless no released version has written it.
+Each line of a golden file has the name of a sample and its bytes. `--rewrite` updates the files.
+A changed line is an incompatible change of the format, unless no released version has written it.
 """
 
 import os
@@ -310,23 +309,23 @@ FAILURE_SAMPLES: dict[str, Failure] = {
 # The golden files
 
 
-def _operation_bytes() -> dict[str, tuple[object, bytes]]:
-    return {name: (one, encode(one)) for name, one in OPERATION_SAMPLES.items()}
+def _operation_bytes() -> dict[str, bytes]:
+    return {name: encode(one) for name, one in OPERATION_SAMPLES.items()}
 
 
-def _batch_bytes() -> dict[str, tuple[object, bytes]]:
+def _batch_bytes() -> dict[str, bytes]:
     return {
-        name: (one, encode_batch(*one[:4], [encode(operation) for operation in one[4]]))
+        name: encode_batch(*one[:4], [encode(operation) for operation in one[4]])
         for name, one in BATCH_SAMPLES.items()
     }
 
 
-def _packed(samples: Iterable[tuple[str, Result]]) -> dict[str, tuple[object, bytes]]:
+def _packed(samples: Iterable[tuple[str, Result]]) -> dict[str, bytes]:
     """Each result as the state records it: packed, in the array of a batch's results."""
-    return {name: (one, encode_value((pack_result(one),))) for name, one in samples}
+    return {name: encode_value((pack_result(one),)) for name, one in samples}
 
 
-GOLDEN_FILES: dict[str, Callable[[], dict[str, tuple[object, bytes]]]] = {
+GOLDEN_FILES: dict[str, Callable[[], dict[str, bytes]]] = {
     "operations.txt": _operation_bytes,
     "batches.txt": _batch_bytes,
     "results.txt": lambda: _packed(RESULT_SAMPLES.items()),
@@ -334,17 +333,15 @@ GOLDEN_FILES: dict[str, Callable[[], dict[str, tuple[object, bytes]]]] = {
 }
 
 
-def written(entries: dict[str, tuple[object, bytes]]) -> str:
+def written(entries: dict[str, bytes]) -> str:
     """The text of a golden file."""
-    return "\n".join(
-        f"# {value!r}\n{name}: {data.hex()}\n" for name, (value, data) in entries.items()
-    )
+    return "".join(f"{name}: {data.hex()}\n" for name, data in entries.items())
 
 
 def golden(file: str) -> dict[str, bytes]:
     """The names and bytes in a golden file."""
     lines = (GOLDEN / file).read_text(encoding="utf-8").splitlines()
-    entries = (line.partition(": ") for line in lines if line and not line.startswith("#"))
+    entries = (line.partition(": ") for line in lines)
     return {name: bytes.fromhex(data) for name, _, data in entries}
 
 

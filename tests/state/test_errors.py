@@ -1,4 +1,4 @@
-"""The failures match the tree in the docstring of `errors`."""
+"""The codes, outcomes and texts of the failures, and which of them are worth a retry."""
 
 import re
 from dataclasses import FrozenInstanceError, fields
@@ -18,15 +18,6 @@ from ritornello_state.errors import (
     TxnAborted,
 )
 
-_ROW = re.compile(r"[├└]── (\w+) +(\w+) +(\w+) +(no|yes|by limit|as its cause)$")
-
-
-def printed() -> list[tuple[str, str, str, str]]:
-    """The rows of the tree in the module's docstring: class, code, outcome, retryable."""
-    lines = (errors.__doc__ or "").splitlines()
-    found = (_ROW.search(line.strip()) for line in lines)
-    return [(row[1], row[2], row[3], row[4]) for row in found if row]
-
 
 def made(failure: type[Failure]) -> Failure:
     """A failure with a value in every field."""
@@ -34,10 +25,6 @@ def made(failure: type[Failure]) -> Failure:
     return failure(
         *(values[getattr(one.type, "__name__", str(one.type))] for one in fields(failure))
     )
-
-
-def test_the_tree_lists_all_failures_in_order() -> None:
-    assert [row[0] for row in printed()] == [failure.__name__ for failure in FAILURES]
 
 
 def test_all_failures_of_the_module_are_registered() -> None:
@@ -51,23 +38,15 @@ def test_all_failures_of_the_module_are_registered() -> None:
     assert len(FAILURE_BY_CODE) == len(FAILURES)
 
 
-@pytest.mark.parametrize("row", printed(), ids=lambda row: row[0])
-def test_each_failure_matches_its_row_in_the_tree(row: tuple[str, str, str, str]) -> None:
-    name, code, outcome, retryable = row
-    failure = FAILURE_BY_CODE[code]
-    assert failure.__name__ == name
-    assert failure.outcome == outcome
-    one = made(failure)
-    if retryable == "by limit":
-        assert {LimitExceeded(limit, 2, 1).retryable for limit in ("themes", "chunk_bytes")} == {
-            True,
-            False,
-        }
-    elif retryable == "as its cause":
-        for cause in (SessionNotFound(), LimitExceeded("themes", 2, 1)):
-            assert TxnAborted(0, cause).retryable == cause.retryable
-    else:
-        assert one.retryable == (retryable == "yes")
+def test_only_a_skipped_operation_and_a_temporary_limit_are_retryable() -> None:
+    assert {failure.code for failure in FAILURES if made(failure).retryable} == {"skipped"}
+    assert LimitExceeded("themes", 2, 1).retryable
+    assert not LimitExceeded("chunk_bytes", 2, 1).retryable
+
+
+@pytest.mark.parametrize("cause", [SessionNotFound(), LimitExceeded("themes", 2, 1)])
+def test_an_aborted_transaction_is_as_retryable_as_its_cause(cause: Failure) -> None:
+    assert TxnAborted(0, cause).retryable == cause.retryable
 
 
 @pytest.mark.parametrize("failure", FAILURES)
