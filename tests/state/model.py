@@ -3,7 +3,7 @@
 The model uses dicts, lists and linear scans. It sorts all sessions to find those that are ready,
 and checks each session to find those that are stale. A transaction copies the whole state, and
 restores the copy if it fails. The model takes operations, not bytes, and returns the expected
-results, events and transitions.
+results, events and transitions. It knows only the newest rules: see `tests.formats.recorded_logs`.
 
 From the real machine it uses only parts that other tests cover: operations, results, and
 `Policy.delay_ms`. The texts of `Malformed` are not compared, so here all are `MALFORMED`.
@@ -37,12 +37,10 @@ from ritornello_state.errors import (
     Skipped,
     StaleTerm,
     TxnAborted,
-    UnknownOperation,
     UnseenMessages,
     WrongPhase,
 )
 from ritornello_state.events import EventKind
-from ritornello_state.levels import LOWEST_LEVEL, PARKING_LEVEL
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     DAY_MS,
@@ -68,18 +66,6 @@ from ritornello_state.limits import (
     VALUE_OVERHEAD_BYTES,
     Limits,
     Range,
-)
-from ritornello_state.old_levels import (
-    DECLARATIONS_LEVEL,
-    DEFAULTS_LEVEL,
-    FUNCTIONS_LEVEL,
-    INBOXES_LEVEL,
-    LINKS_LEVEL,
-    OVERFLOW_LEVEL,
-    RESULTS_LEVEL,
-    TRACEBACKS_LEVEL,
-    TURNS_LEVEL,
-    VERDICTS_LEVEL,
 )
 from ritornello_state.operations import (
     Abandon,
@@ -141,7 +127,6 @@ from ritornello_state.records import (
     CANCEL,
     ERROR,
     HELD_MS,
-    NEVER,
     NOTICE,
     SCHEDULE_KEY,
     TAKEN,
@@ -165,7 +150,7 @@ MALFORMED = Malformed("")
 ASLEEP = (Phase.STORED, Phase.WAITING, Phase.DONE)
 PAUSES = (Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP)
 SHUTDOWNS = (Cause.SHUTDOWN, Cause.POSTPONES_GROUP)
-GROUP_PAUSES = {Cause.PAUSES_GROUP: DEFAULTS_LEVEL, Cause.POSTPONES_GROUP: PARKING_LEVEL}
+GROUP_PAUSES = (Cause.PAUSES_GROUP, Cause.POSTPONES_GROUP)
 UNSTARTED = "handed back unstarted"
 LAST_ID = 2**64  # larger than every session id
 
@@ -193,13 +178,12 @@ IN_TXN = (
     Received,
     Saving,
 )
-OF_LEVEL_7 = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
-IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn, *OF_LEVEL_7)
+ON_FUNCTIONS = (Declare, Renew, Leave, ForgetFunction, DeleteHistory, Abandon)
+IN_IDEMPOTENT = (*IN_TXN, SetPolicy, SetDefaults, ResetPolicy, Pause, Resume, Txn, *ON_FUNCTIONS)
 
 # What random runs must reach, besides each operation, failure and transition.
 CASES = (
-    *("resend by Remove", "resend by Finish", "resend by Tick"),
-    *("loss by Remove", "loss by Finish", "loss by Tick"),
+    *("resend by Remove", "resend by Finish", "resend by Tick", "loss by Remove"),
     *("resend in a transaction", "aborted resend", "resend to an open session"),
     *("resend beside a result", "resend in a full state", "erased start"),
     *("all messages deleted", "messages from before the inbox", "message to a run"),
@@ -268,7 +252,7 @@ class ModelSession:
     trace: bytes = b""
     lease_ms: int = 0
     progress_ms: int = 0
-    messages: dict[int, tuple[Any, ...]] = field(default_factory=dict)  # name, data, time if known
+    messages: dict[int, tuple[str, bytes, int]] = field(default_factory=dict)  # name, data, time
     group: str = ""
     notices: set[int] = field(default_factory=set)  # numbers of messages, also of dropped ones
     values: dict[str, tuple[int, bytes]] = field(default_factory=dict)  # time and data
@@ -276,12 +260,10 @@ class ModelSession:
     generation: int | None = None  # of its own links that count
     next_message: int = 0
     first_unseen: int | None = None  # None: it has no inbox
-    timeout_at_ms: int = 0  # from level 15 on: the end of its last wait for a message
-    start: tuple[int, bytes] | None = None  # number and `start` of the first late message with one
-    # From level 13 on:
+    timeout_at_ms: int = 0  # the end of its last wait for a message
     starts: list[tuple[int, int, bytes]] = field(default_factory=list)  # first and last number
     lost_key: bytes | None = None  # of a result whose key a `start` has taken
-    is_message: bool = False  # from level 15 on: it stands for a parked message
+    is_message: bool = False  # it stands for a parked message
 
     def __post_init__(self) -> None:
         self.created_ms = self.updated_ms = self.touched_ms = self.due_ms = self.now_ms
@@ -312,8 +294,6 @@ class ModelSession:
         return [number for number, (name, *_) in self.messages.items() if name == CANCEL]
 
     def start_of(self, number: int) -> bytes | None:
-        if self.start and self.start[0] == number:
-            return self.start[1]
         return next((data for first, last, data in self.starts if first <= number <= last), None)
 
     @property
@@ -443,7 +423,6 @@ class Model:
         # Themes that existed before they got a name, and may already have the default policy of
         # named themes. The machine checks at the next event of a theme whether to drop it.
         self.overlooked: set[int] = set()
-        self.level = LOWEST_LEVEL
         self.with_messages = True
         self.is_erasing = False
         # In a holder's transaction: the shares of the state that it has exceeded
@@ -535,7 +514,7 @@ class Model:
         oldest_ms = min((other.due_ms for other in offered), default=self.now_ms)
         due_ms = min(max(session.due_ms, oldest_ms), self.now_ms)
         peers = [other for other in offered if other.priority == session.priority]
-        if self.level < VERDICTS_LEVEL or not peers:
+        if not peers:
             return due_ms
 
         head = min(peers, key=lambda other: (other.due_ms, other.session_id))
@@ -547,11 +526,7 @@ class Model:
         return due_ms - is_tie
 
     def _is_hand_back(self, cause: int, reason: str) -> bool:
-        return (
-            self.level >= OVERFLOW_LEVEL
-            and cause == Cause.SHUTDOWN
-            and reason.startswith(UNSTARTED)
-        )
+        return cause == Cause.SHUTDOWN and reason.startswith(UNSTARTED)
 
     def _is_handed_back(self, session: ModelSession) -> bool:
         return any(self._is_hand_back(*entry[:2]) for entry in session.history[-1:])
@@ -647,7 +622,7 @@ class Model:
 
     def burst_us(self, per_minute: int) -> int:
         ahead_us = max(250_000 - interval_us(per_minute), 0)
-        return ahead_us if self.level < PARKING_LEVEL else min(ahead_us, 100_000)
+        return min(ahead_us, 100_000)
 
     def throttled_groups(self, theme: ModelTheme) -> dict[str, int]:
         """The groups that are too far ahead of their pace, with the time of their next start."""
@@ -676,30 +651,21 @@ class Model:
     def counted(self, one: ModelSession) -> int:
         """What a session adds to the size of the state."""
         is_small_result = one.phase is Phase.DONE and len(b"".join(one.chunks)) <= 3000
-        if not (self.level >= RESULTS_LEVEL and is_small_result):
+        if not is_small_result:
             return one.size_bytes
-        if self.level >= INBOXES_LEVEL:
-            size_bytes = 100 + one.data_bytes + len(one.trace)
-            size_bytes += sum(10 + len(entry.reason) for entry in one.history)
-            size_bytes += 12 + len(one.key) if one.key else 0
-            return size_bytes + (80 + len(one.group) if one.group else 0)
-        size_bytes = 230 + one.data_bytes + len(one.trace)
-        size_bytes += sum(20 + len(entry.reason) for entry in one.history)
-        size_bytes += 80 + 2 * len(one.key) if one.key else 0
-        return size_bytes + (GROUP_OVERHEAD_BYTES + len(one.group) if one.group else 0)
+        size_bytes = 100 + one.data_bytes + len(one.trace)
+        size_bytes += sum(10 + len(entry.reason) for entry in one.history)
+        size_bytes += 12 + len(one.key) if one.key else 0
+        return size_bytes + (80 + len(one.group) if one.group else 0)
 
     def _check_share(self, added_bytes: int, percent: int = 100, *, is_held: bool = False) -> None:
-        share = percent if self.level >= RESULTS_LEVEL and self.state.functions else 100
+        share = percent if self.state.functions else 100
         size_bytes, bound = self.size_bytes + added_bytes, self.limits.state_bytes * share // 100
         if added_bytes <= 0 or size_bytes <= bound:
             return
         if self.excesses is not None:
             self.excesses.append((percent, LimitExceeded("state_bytes", size_bytes, bound)))
-        elif (
-            self.level >= VERDICTS_LEVEL
-            and is_held
-            and size_bytes <= self._headroom(adds_work=False)
-        ):
+        elif is_held and size_bytes <= self._headroom(adds_work=False):
             self.cases["headroom"] += 1
         else:
             _raise_exceeded("state_bytes", size_bytes, bound)
@@ -709,8 +675,7 @@ class Model:
         return self._holders_bound((105 if adds_work else 110) + 40 * has_overflow)
 
     def _holders_bound(self, percent: int = 110) -> int:
-        each_bytes, most = (1024, 60) if self.level >= PARKING_LEVEL else (512, 50)
-        growth_bytes = min(each_bytes * self.open_count, self.limits.state_bytes * most // 100)
+        growth_bytes = min(1024 * self.open_count, self.limits.state_bytes * 60 // 100)
         exempt_bytes = self.receipts_bytes + self.histories_bytes
         return self.limits.state_bytes * percent // 100 + growth_bytes + exempt_bytes
 
@@ -729,15 +694,13 @@ class Model:
 
     def _check_own_bytes(self, session: ModelSession) -> None:
         """Check `session_bytes` for the copy of a session that has new chunks or values."""
-        if self.level >= VERDICTS_LEVEL:
-            session = copy.copy(session)
-            session.messages = {}
+        session = copy.copy(session)
+        session.messages = {}
         _check_limit("session_bytes", self._limited_bytes(session), self.limits.session_bytes)
 
     def _limited_bytes(self, session: ModelSession) -> int:
-        if self.level >= PARKING_LEVEL:
-            session = copy.copy(session)
-            session.values = {name: one for name, one in session.values.items() if name != ERROR}
+        session = copy.copy(session)
+        session.values = {name: one for name, one in session.values.items() if name != ERROR}
         return session.limited_bytes
 
     def evictable(self) -> list[ModelSession]:
@@ -754,7 +717,7 @@ class Model:
             sessions_bytes += LINK_BYTES * len(one.links) + PARENT_BYTES * bool(one.generation)
             sessions_bytes += one.starts_bytes + (400 + len(one.lost_key) if one.lost_key else 0)
             if one.first_unseen is not None:
-                sessions_bytes += INBOX_BYTES + (len(one.start[1]) if one.start else 0)
+                sessions_bytes += INBOX_BYTES
         return sessions_bytes + self.receipts_bytes - self.evictable_bytes
 
     @property
@@ -941,30 +904,20 @@ class Model:
             result = self._do(operation)
         except Fail as fail:
             return fail.failure
-        if self.level >= VERDICTS_LEVEL:
-            self._drop_handled()
+        self._drop_handled()
         self._resend()
         return result
 
     def _has_epoch(self, operation: Operation) -> bool:
-        if isinstance(operation, Received | Saving | ParkMessage):
-            return self._is_known(operation)
-        return (
-            isinstance(operation, Handled | Link) or getattr(operation, "epoch", None) is not None
-        )
-
-    def _is_known(self, operation: Operation) -> bool:
-        """Whether the cluster's level has this operation."""
-        return operation.since <= self.level
+        is_held = isinstance(operation, Received | Saving | ParkMessage | Handled | Link)
+        return is_held or getattr(operation, "epoch", None) is not None
 
     def _do(self, operation: Operation) -> Result:
-        if not self._is_known(operation):
-            raise Fail(UnknownOperation(operation.code))
         handler: Callable[[Any], Result] = getattr(self, "do_" + type(operation).__name__)
         return handler(operation)
 
     def _do_inside(self, operation: Operation, allowed: tuple[type[Operation], ...]) -> Result:
-        if self._is_known(operation) and not isinstance(operation, allowed):
+        if not isinstance(operation, allowed):
             raise Fail(MALFORMED)
         return self._do(operation)
 
@@ -974,14 +927,13 @@ class Model:
         results: list[Result] = []
         self.is_in_txn = True
         self.is_of_run = any(
-            isinstance(one, Link | Handled)
-            or (isinstance(one, Received) and self._is_known(one))
+            isinstance(one, Link | Handled | Received)
             or (isinstance(one, Park | Remove | Replace) and one.epoch is not None)
             for one in operation.operations
         )
         self.txn = operation.operations
         before_bytes, fitting = self.size_bytes, 0
-        if self.level >= VERDICTS_LEVEL and any(map(self._has_epoch, operation.operations)):
+        if any(map(self._has_epoch, operation.operations)):
             self.excesses = []
         try:
             for one in operation.operations:
@@ -1071,14 +1023,14 @@ class Model:
         )
         ends = ends or isinstance(operation.operation, Leave | ForgetFunction | Abandon | Cancel)
         ends = ends or isinstance(operation.operation, Saving | ParkMessage)
-        if not ends or not self._is_known(operation.operation):
+        if not ends:
             if is_full:
                 _raise_exceeded("receipts", len(self.receipts) + 1, limits.receipts)
             asked = operation.operation
             held = [
                 *filter(self._has_epoch, asked.operations if isinstance(asked, Txn) else [asked])
             ]
-            if not (self.level >= VERDICTS_LEVEL and any(one.ends for one in held)):
+            if not any(one.ends for one in held):
                 is_held = bool(held) or isinstance(asked, AcquireSession | Unpark | Resume)
                 self._check_share(RECEIPT_OVERHEAD_BYTES + len(key), is_held=is_held)
         result = self._do_inside(operation.operation, (*IN_IDEMPOTENT, ParkMessage))
@@ -1103,8 +1055,6 @@ class Model:
     # Sessions
 
     def do_New(self, operation: New) -> Result:  # noqa: N802
-        if operation.group and self.level < FUNCTIONS_LEVEL:
-            raise Fail(MALFORMED)
         return self._new(operation)
 
     def _new(self, operation: New, *, is_for_message: bool = False) -> Created:
@@ -1152,10 +1102,9 @@ class Model:
         else:
             self._check_room(operation.theme, operation.group)
             session.consumer = self._record_consumer(operation.consumer)
-        keeps_result = is_for_message and self.level >= INBOXES_LEVEL and not self.is_run(session)
-        if holder is not None and is_for_message and self.level >= VERDICTS_LEVEL:
-            keeps_result, holder.lost_key = True, holder.key
-        if holder is not None and (keeps_result or self.parents(holder)):
+        if holder is not None and is_for_message:
+            holder.lost_key = holder.key
+        if holder is not None and (is_for_message or self.parents(holder)):
             self._free_key(holder)
             self._move(Phase.DONE, Act.NEW, holder)
         elif holder is not None:
@@ -1182,7 +1131,7 @@ class Model:
 
     def _new_with_held_key(self, operation: New, holder: ModelSession) -> Created:
         source = self.phase(holder)
-        if holder.cancels and self.level >= PARKING_LEVEL:
+        if holder.cancels:
             self.cases["start of a cancelled key"] += 1
             raise Fail(KeyConflict(holder.session_id, "cancelled"))
         if operation.on_conflict == OnConflict.RETURN_EXISTING:
@@ -1223,7 +1172,7 @@ class Model:
         return session.revision
 
     def do_Replace(self, operation: Replace) -> Result:  # noqa: N802
-        if operation.taken and (self.is_in_txn or self.level < FUNCTIONS_LEVEL):
+        if operation.taken and self.is_in_txn:
             raise Fail(MALFORMED)
         session = self._find_allowed(operation, operation.epoch, Act.REPLACE, operation.if_revision)
         data = operation.data
@@ -1248,8 +1197,7 @@ class Model:
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         if (operation.epoch is None and self.received is None) or self.is_erasing:
-            session.start, session.starts = None, []
-            counts = self._drop_messages(session, Act.REMOVE, self.handled)
+            counts = self._drop_messages(session, self.handled), 0
         else:
             counts = self._close_inbox(session, Act.REMOVE, self.handled)
         revision = self._remove(session, Act.REMOVE)
@@ -1274,14 +1222,13 @@ class Model:
             self._end_cancelled(session, Act.CANCEL)
         else:
             self._forget_key_if_used(session, session.epoch)
-            session.start, session.starts = None, []
             seen = None if self.is_run(session) else 0
-            dropped, _ = self._drop_messages(session, Act.REMOVE, seen)
+            dropped = self._drop_messages(session, seen)
             self._remove_as_cancelled(session, Act.CANCEL)
         return Cancelled(session.session_id, ended=True, dropped_messages=dropped)
 
     def _is_cancelled_job(self, session: ModelSession) -> bool:
-        return self.level >= PARKING_LEVEL and bool(session.cancels) and not self.is_run(session)
+        return bool(session.cancels) and not self.is_run(session)
 
     def _end_cancelled(self, session: ModelSession, act: Act) -> Stored:
         self._forget_key_if_used(session, session.epoch)
@@ -1304,8 +1251,7 @@ class Model:
         if not 0 < len(operation.session_ids) == len(operation.epochs) <= 1024:
             raise Fail(MALFORMED)
         results = operation.results or (None,) * len(operation.epochs)
-        is_too_new = operation.results and self.level < PARKING_LEVEL
-        if is_too_new or len(results) != len(operation.epochs):
+        if len(results) != len(operation.epochs):
             raise Fail(MALFORMED)
         ends = [
             Remove(target, epoch) if result is None else Finish(target, epoch, *result)
@@ -1316,22 +1262,15 @@ class Model:
         return Done(tuple(map(self._answer, ends)))
 
     def _check_handled(self, session: ModelSession, *, needs_holder: bool = True) -> None:
-        """Within a Handled, a session ends only if all its other messages are sent again."""
+        """Within a Handled, only a holder ends a session, and only with messages that exist."""
         if self.handled is None:
             return
         lacks_holder = needs_holder and session.phase is not Phase.ACTIVE
         if lacks_holder or not 0 <= self.handled <= session.next_message:
             raise Fail(MALFORMED)
-        late = self._open_numbers(session, self.handled)
-        if self.level >= PARKING_LEVEL or (self.level >= VERDICTS_LEVEL and self.is_run(session)):
-            return
-        if late and (self.is_run(session) or session.start_of(late[0]) is None):
-            raise Fail(UnseenMessages(session.session_id, session.next_message))
 
     def _open_numbers(self, session: ModelSession, first: int) -> list[int]:
         """The numbers from `first` on of the messages that need a verdict."""
-        if self.level < VERDICTS_LEVEL:
-            return session.numbers_from(first)
         return [
             number
             for number in session.numbers_from(max(first, self._handled_so_far(session)))
@@ -1339,24 +1278,13 @@ class Model:
         ]
 
     def _first_uncovered(self, session: ModelSession, seen: int | None) -> int | None:
+        if seen is not None or self.is_run(session):
+            return seen
         is_held = session.phase is Phase.ACTIVE
-        if self.level >= VERDICTS_LEVEL:
-            if seen is not None or self.is_run(session):
-                return seen
-            return session.first_unseen if is_held and not self.is_erasing else 0
-
-        if session.first_unseen is None or self.is_run(session):
-            return None
-        last_causes = {entry.cause for entry in session.history[-1:]}
-        if not is_held and last_causes - {*PAUSES, Cause.FAILED, Cause.POSTPONES_GROUP}:
-            return 0
-        return session.first_unseen if seen is None else seen
+        return session.first_unseen if is_held and not self.is_erasing else 0
 
     def _close_inbox(self, session: ModelSession, act: Act, seen: int | None) -> tuple[int, int]:
         """Sort the messages of a session that ends. Returns how many are lost, and resent."""
-        if self.level < PARKING_LEVEL:
-            return self._drop_messages(session, act, seen)
-
         first = self._first_uncovered(session, seen)
         may_send = first is not None or not self.is_run(session)
         cancels = session.cancels
@@ -1374,44 +1302,36 @@ class Model:
             if not is_received and not is_cancelled:
                 unreceived.append(self._as_parked(session, number))
 
-        session.first_unseen = session.start = None
+        session.first_unseen = None
         session.timeout_at_ms = 0
         session.starts = []
         if unreceived:
             self.state.resends.append(ModelResend(unreceived, may_send, session.priority))
             self.cases["end of a run without numbers"] += not may_send
         resent = list(dropwhile(lambda message: message.start is None, unreceived))
+        if resent and may_send:
+            self.cases[f"resend by {'a run' if self.is_run(session) else act}"] += 1
         return 0, len(resent) if may_send else 0
 
     def _as_parked(self, session: ModelSession, number: int) -> ParkedMessage:
-        name, data, at_ms = (*session.messages[number], NEVER)[:3]
+        name, data, at_ms = session.messages[number]
         origin = session.session_id, session.theme, session.key, session.group
         return ParkedMessage(*origin, name, data, at_ms, session.start_of(number))
 
-    def _drop_messages(self, session: ModelSession, act: Act, seen: int | None) -> tuple[int, int]:
-        """Like `_close_inbox`, for a client's removal, and for any end below level 15."""
-        lost, again = [], []
-        first = self._first_uncovered(session, seen)
-        for number in () if first is None else self._open_numbers(session, first):
-            message = self._as_parked(session, number)
-            (again if again or message.start is not None else lost).append(message)
-
+    def _drop_messages(self, session: ModelSession, seen: int | None) -> int:
+        """Like `_close_inbox`, for a client's removal. Returns how many messages are lost."""
         numbers = tuple(self._open_numbers(session, 0))
-        is_removed_run = self.is_run(session) and seen is None and act is not Act.FINISH
-        if self.level >= VERDICTS_LEVEL and is_removed_run and numbers:
+        if self.is_run(session) and seen is None and numbers:
             run = session.session_id, session.theme, tuple(session.chunks), numbers
             self.state.removed_runs.append(run)
             self.cases["removed run"] += 1
-        if again and session.key:
-            self.state.resends.append(ModelResend(again))
-            self.cases[f"resend by {'a run' if self.is_run(session) else act}"] += 1
+
+        first = self._first_uncovered(session, seen)
+        lost = 0 if first is None else len(self._open_numbers(session, first))
         if lost:
-            self.state.losses.append((session.session_id, session.theme, len(lost)))
-            self.cases[f"loss by {act}"] += 1
-        session.first_unseen = session.start = None
-        session.timeout_at_ms = 0
-        session.starts = []
-        return len(lost), len(again) if self.level >= VERDICTS_LEVEL else 0
+            self.state.losses.append((session.session_id, session.theme, lost))
+            self.cases["loss by Remove"] += 1
+        return lost
 
     def _resend(self) -> None:
         """Send each message again, or park it if no session takes it."""
@@ -1440,15 +1360,14 @@ class Model:
     ) -> ModelSession:
         if result is not None:
             self.cases["resend beside a result"] += 1
-            result.lost_key = result.key if self.level >= VERDICTS_LEVEL else None
+            result.lost_key = result.key
             self._free_key(result)
         self.cases["resend in a full state"] += self.size_bytes > self.limits.state_bytes
 
         session = self._add_session(message.theme_id, message.key, message.start)
         session.epoch = self.state.key_epoch
-        if self.level >= PARKING_LEVEL:
-            session.group = message.group
-            session.priority = priority
+        session.group = message.group
+        session.priority = priority
         self._emit(EventKind.CREATED, session)
         if self.phase(session) is Phase.READY:
             self._emit(EventKind.READY, session)
@@ -1521,9 +1440,7 @@ class Model:
         self._notify(session)
         if not operation.keep_ms:
             self._free_key(session)
-        if self.level >= OVERFLOW_LEVEL and self.size_bytes > max(
-            before_bytes, self._holders_bound()
-        ):
+        if self.size_bytes > max(before_bytes, self._holders_bound()):
             self.cases["overflow"] += 1
             self.state.themes[session.theme].overflows = True
         self._move(Phase.ACTIVE, Act.FINISH, session)
@@ -1600,7 +1517,7 @@ class Model:
         self._forget_key_if_used(session, operation.epoch)
         self._renew_if_active(session)
         session.values = new.values
-        if list(values) != [ERROR] or self.level < TRACEBACKS_LEVEL:
+        if list(values) != [ERROR]:
             self._emit(EventKind.PUBLISHED, session)
         self._notify(session, of_value=True)
         return session
@@ -1615,13 +1532,11 @@ class Model:
 
     def do_Send(self, operation: Send) -> Result:  # noqa: N802
         name, data, limits = operation.name, operation.data, self.limits
-        if operation.group and self.level < PARKING_LEVEL:
-            raise Fail(MALFORMED)
         if not 0 < len(name) <= NAME_CHARS_MAX:
             _raise_exceeded("name_chars", len(name), NAME_CHARS_MAX)
         if name == "ritornello.cancel" and not data and self.signed_by:
             data = f"cancelled by {self.signed_by}".encode()
-        if name == NOTICE and self.level >= LINKS_LEVEL:
+        if name == NOTICE:
             raise Fail(MALFORMED)
         message_bytes = MESSAGE_OVERHEAD_BYTES + len(name) + len(data)
         new, added_bytes = None, message_bytes
@@ -1634,9 +1549,8 @@ class Model:
             and (known is None or known.phase is Phase.DONE)
         ):
             theme, key = operation.target
-            inherits = known is not None and self.level >= PARKING_LEVEL
-            group = operation.group or (known.group if inherits else "")
-            priority = known.priority if inherits else PRIORITY_DEFAULT
+            group = operation.group or (known.group if known else "")
+            priority = known.priority if known else PRIORITY_DEFAULT
             on_conflict = OnConflict.BRING_FORWARD
             new = New(theme, key, operation.start, priority, 0, on_conflict, group=group)
             # This session only gives the size.
@@ -1644,7 +1558,7 @@ class Model:
             added_bytes += session.size_bytes
         else:
             session = self._find_allowed(operation, None, Act.SEND, None)
-            if operation.start and self._keeps_start(session):
+            if operation.start:
                 added_bytes += len(operation.start)
                 _check_limit("chunk_bytes", len(operation.start), limits.chunk_bytes)
                 _check_limit("session_bytes", added_bytes, limits.session_bytes)
@@ -1655,21 +1569,17 @@ class Model:
         self._check_share(added_bytes, 95)
         if new is not None:
             session = self.state.sessions[self._new(new, is_for_message=True).session_id]
-        elif (
-            self.level >= PARKING_LEVEL
-            and session.phase is not Phase.ACTIVE
-            and not self.is_run(session)
-        ):
+        elif session.phase is not Phase.ACTIVE and not self.is_run(session):
             session.revision += 1
             session.updated_ms = self.now_ms
-        for resend in self.state.resends[:] if self.level >= VERDICTS_LEVEL else ():
+        for resend in self.state.resends[:]:
             if resend.may_send and session.key and resend.target == (session.theme, session.key):
                 self.cases["resend goes first"] += 1
                 self.state.resends.remove(resend)
                 for message in resend.messages:
                     self._accept(session, message.name, message.data, message.start)
         number = self._accept(session, name, data, None if new else operation.start)
-        if name == CANCEL and self.level >= PARKING_LEVEL and self.is_run(session):
+        if name == CANCEL and self.is_run(session):
             self._wake_for_cancel(session, number)
         return Sent(session.session_id, number, created=new is not None)
 
@@ -1684,37 +1594,23 @@ class Model:
             run.first_unseen = number
 
     def _has_unseen_cancel(self, run: ModelSession) -> bool:
-        if self.level < PARKING_LEVEL or not self.is_run(run) or run.first_unseen is None:
+        if not self.is_run(run) or run.first_unseen is None:
             return False
         return run.phase is Phase.ACTIVE and any(n >= run.first_unseen for n in run.cancels)
 
-    def _keeps_start(self, session: ModelSession) -> bool:
-        is_late = session.phase in (Phase.ACTIVE, Phase.PARKED)
-        if self.level >= VERDICTS_LEVEL:
-            return is_late or self.is_run(session) or self.level >= PARKING_LEVEL
-        return (
-            self.level >= INBOXES_LEVEL
-            and is_late
-            and not session.start
-            and not self.is_run(session)
-        )
-
     def _accept(self, session: ModelSession, name: str, data: bytes, start: bytes | None) -> int:
         """Deliver the message of a client."""
-        if self.level >= INBOXES_LEVEL and self.is_run(session):
+        if self.is_run(session):
             self.cases["message to a run"] += 1
-        elif self.level >= INBOXES_LEVEL and session.first_unseen is None:
+        elif session.first_unseen is None:
             self.cases["messages from before the inbox"] += bool(session.ordinary)
             session.first_unseen = session.next_message
-        if start is not None and self._keeps_start(session):
+        if start is not None:
             self._keep_start(session, start)
         return self._deliver(session, name, data)
 
     def _keep_start(self, session: ModelSession, start: bytes) -> None:
         first = number = session.next_message
-        if self.level < VERDICTS_LEVEL:
-            session.start = number, start
-            return
         if [last[1:] for last in session.starts[-1:]] == [(number - 1, start)]:
             first = session.starts.pop()[0]
         session.starts.append((first, number, start))
@@ -1725,9 +1621,7 @@ class Model:
         source = self.phase(session)
         number = session.next_message
         session.next_message += 1
-        session.messages[number] = (
-            (name, data, self.now_ms) if self.level >= LINKS_LEVEL else (name, data)
-        )
+        session.messages[number] = name, data, self.now_ms
         self._emit(EventKind.MESSAGE, session)
         if source is Phase.WAITING:
             self._revise(session)
@@ -1757,17 +1651,14 @@ class Model:
             self.state.handled.append((session.session_id, handled))
             if session.first_unseen is None or session.first_unseen < handled:
                 session.first_unseen = handled
-                session.start = None
-        if store.repeat_after_ms is not None and self.level >= PARKING_LEVEL:
+        if store.repeat_after_ms is not None:
             session.timeout_at_ms = self.now_ms + store.repeat_after_ms
-        if session.timeout_at_ms:
-            session.start = None
-            if session.first_unseen is None:
-                session.first_unseen = session.next_message
+        if session.timeout_at_ms and session.first_unseen is None:
+            session.first_unseen = session.next_message
         return stored
 
     def has_timed_out(self, session: ModelSession) -> bool:
-        arrivals_ms = [message[2] if message[2:] else 0 for message in session.messages.values()]
+        arrivals_ms = [at_ms for *_, at_ms in session.messages.values()]
         return 0 < session.timeout_at_ms <= min([self.now_ms, *arrivals_ms])
 
     def do_Saving(self, operation: Saving) -> Result:  # noqa: N802
@@ -1861,10 +1752,9 @@ class Model:
     def do_Store(self, operation: Store) -> Result:  # noqa: N802
         if operation.cause not in list(Cause) or operation.cause == Cause.PARKED:
             raise Fail(MALFORMED)
-        if operation.cause in GROUP_PAUSES:
-            has_all = None not in {operation.epoch, operation.repeat_after_ms}
-            if self.level < GROUP_PAUSES[Cause(operation.cause)] or not has_all:
-                raise Fail(MALFORMED)
+        has_all = None not in {operation.epoch, operation.repeat_after_ms}
+        if operation.cause in GROUP_PAUSES and not has_all:
+            raise Fail(MALFORMED)
         stale = operation.cause == Cause.STALE
         _check_limit("reason_chars", len(operation.reason), self.limits.reason_chars)
         if operation.repeat_after_ms is not None:
@@ -1921,11 +1811,7 @@ class Model:
                 session.attempts -= 1
                 if repeat_after_ms is None:
                     repeat_after_ms = 0
-            elif (
-                cause == Cause.REQUESTED
-                and repeat_after_ms is not None
-                and self.level >= FUNCTIONS_LEVEL
-            ):
+            elif cause == Cause.REQUESTED and repeat_after_ms is not None:
                 cause = Cause.REPEATED
                 session.timeout_at_ms = 0
             elif cause != Cause.PAUSES_GROUP and 0 < policy.max_attempts <= failures:
@@ -1935,10 +1821,10 @@ class Model:
                 else:
                     parks, repeat_after_ms = True, 0
         if repeat_after_ms is None:
-            repeat_after_ms = policy.delay_ms(session.session_id, failures, self.level)
+            repeat_after_ms = policy.delay_ms(session.session_id, failures)
         is_hand_back = source is Phase.ACTIVE and self._is_hand_back(cause, reason)
         if is_hand_back:
-            if not was_taken and (session.revision > 1 or self.level < PARKING_LEVEL):
+            if not was_taken and session.revision > 1:
                 self._refund(session)
             session.touched_ms = min(session.due_ms, self.now_ms)
         elif source is not Phase.ACTIVE and self._is_handed_back(session):
@@ -1951,7 +1837,7 @@ class Model:
         elif keeps_place and not parks:
             session.due_ms = self.kept_due_ms(session)
             self.cases["kept place"] += session.due_ms < self.now_ms
-        elif source is not Phase.ACTIVE and not repeat_after_ms and self.level >= PARKING_LEVEL:
+        elif source is not Phase.ACTIVE and not repeat_after_ms:
             session.due_ms = min(session.due_ms, self.now_ms)
         else:
             session.due_ms = self.now_ms + repeat_after_ms
@@ -1984,10 +1870,10 @@ class Model:
         if self.failures(session) == 1:
             interruptions.append((Cause.FAILED, 0))
             waited_ms = min({session.lease_ms, session.progress_ms} - {0})
-            waited_ms = max(waited_ms, 10_000 if self.level >= VERDICTS_LEVEL else 0)
+            waited_ms = max(waited_ms, 10_000)
             if self.state.themes[session.theme].policy.repeat_ms <= waited_ms:
                 interruptions.append((Cause.STALE, None))
-        if self.level < INBOXES_LEVEL or (cause, pause_ms) not in interruptions:
+        if (cause, pause_ms) not in interruptions:
             return False
 
         returns = 0
@@ -2001,8 +1887,6 @@ class Model:
 
     def failures(self, session: ModelSession) -> int:
         """The number of attempts since the last success, including the current one."""
-        if self.level < FUNCTIONS_LEVEL:
-            return session.attempts
         causes = [one.cause for one in session.history for _ in range(one.times)]
         for success in (Cause.REPEATED, Cause.PAUSES_GROUP):
             while success in causes:
@@ -2175,21 +2059,8 @@ class Model:
         sessions = self.state.sessions.values()
         return len([one for one in sessions if one.consumer == operation.consumer])
 
-    @property
-    def known_settings(self) -> dict[str, Range]:
-        later = (
-            []
-            if self.level >= FUNCTIONS_LEVEL
-            else ["max_active_per_group", "max_starts_per_minute"]
-        )
-        later += [] if self.level >= LINKS_LEVEL else ["in_order"]
-        later += [] if self.level >= DECLARATIONS_LEVEL else ["history"]
-        later += [] if self.level >= TURNS_LEVEL else ["take_turns", "keep_parked_ms"]
-        later += [] if self.level >= PARKING_LEVEL else ["max_starts_per_minute_per_group"]
-        return {name: one for name, one in POLICY_RANGES.items() if name not in later}
-
     def do_SetPolicy(self, operation: SetPolicy) -> Result:  # noqa: N802
-        changes = _checked(operation.settings, self.known_settings)
+        changes = _checked(operation.settings, POLICY_RANGES)
         self._check_theme(operation.theme)
         theme = self._open_theme(operation.theme)
         theme.manual |= changes.keys()
@@ -2197,14 +2068,14 @@ class Model:
         return None
 
     def do_SetDefaults(self, operation: SetDefaults) -> Result:  # noqa: N802
-        defaults = _checked(operation.settings, self.known_settings)
+        defaults = _checked(operation.settings, POLICY_RANGES)
         self._check_theme(operation.theme)
         self._open_theme(operation.theme)
         self._follow_defaults(operation.theme, defaults, self.manual(operation.theme))
         return None
 
     def do_ResetPolicy(self, operation: ResetPolicy) -> Result:  # noqa: N802
-        if operation.setting not in self.known_settings:
+        if operation.setting not in POLICY_RANGES:
             raise Fail(MALFORMED)
         self._check_theme(operation.theme)
         theme = self._open_theme(operation.theme)
@@ -2369,20 +2240,16 @@ class Model:
         session.lease_ms = policy.lease_ms
         session.progress_ms = policy.progress_ms
         has_limit = policy.max_starts_per_minute or policy.max_starts_per_minute_per_group
-        if act is Act.ACQUIRE_SESSION and has_limit and self.level >= PARKING_LEVEL:
+        if act is Act.ACQUIRE_SESSION and has_limit:
             session.history.append(HistoryEntry(Cause.SHUTDOWN, TAKEN, 1, self.now_ms, self.now_ms))
         is_last = 0 < policy.max_attempts <= self.failures(session)
-        if is_last and consumer == CONFIRMING and self.level >= PARKING_LEVEL:
+        if is_last and consumer == CONFIRMING:
             mark = HistoryEntry(Cause.SHUTDOWN, UNCONFIRMED, 1, self.now_ms, self.now_ms)
             session.history.append(mark)
         if session.first_unseen is not None:
             session.first_unseen = session.next_message
-            session.start = None
-        if self.level >= VERDICTS_LEVEL and session.messages and not self.is_run(session):
-            if self.level < PARKING_LEVEL:
-                session.starts = []
-            else:
-                session.first_unseen = session.next_message
+        if session.messages and not self.is_run(session):
+            session.first_unseen = session.next_message
             if self.is_in_txn or not self.with_messages:
                 self.cases["holder without messages"] += 1
                 session.first_unseen = max(min(session.messages), self._handled_so_far(session))
@@ -2406,9 +2273,7 @@ class Model:
         self._add_history(session, cause, reason)
 
     def _is_far_above_limit(self) -> bool:
-        return (
-            self.level >= OVERFLOW_LEVEL and self.size_bytes > self.limits.state_bytes * 110 // 100
-        )
+        return self.size_bytes > self.limits.state_bytes * 110 // 100
 
     def _add_history(self, session: ModelSession, cause: Cause, reason: str) -> None:
         is_far_above_limit = self._is_far_above_limit()
@@ -2433,7 +2298,7 @@ class Model:
             places = [at for at, one in enumerate(session.history) if one.cause in pauses]
             if shutdowns := [at for at, cause in enumerate(causes) if cause in SHUTDOWNS]:
                 del session.history[shutdowns[0]]
-            elif places in merged_after and len(causes) > 2 and self.level >= LINKS_LEVEL:
+            elif places in merged_after and len(causes) > 2:
                 one = session.history.pop(1)
                 two = session.history[1]
                 session.history[1] = (one if one.cause == Cause.REQUESTED else two)._replace(

@@ -14,7 +14,6 @@ from ritornello_state import LIMITS, Cause, OnConflict, Phase
 from ritornello_state import operations as op
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import Malformed, TxnAborted, UnknownOperation, UnsupportedVersion
-from ritornello_state.levels import LEVEL, PARKING_LEVEL
 from ritornello_state.limits import (
     DAY_MS,
     LIMIT_RANGES,
@@ -26,14 +25,6 @@ from ritornello_state.limits import (
     TIME_MAX_MS,
     TRACE_BYTES_MAX,
     Range,
-)
-from ritornello_state.old_levels import (
-    DEFAULTS_LEVEL,
-    FUNCTIONS_LEVEL,
-    INBOXES_LEVEL,
-    OVERFLOW_LEVEL,
-    SIGNED_LEVEL,
-    VERDICTS_LEVEL,
 )
 from ritornello_state.operations import (
     Acquire,
@@ -80,7 +71,7 @@ from tests.state.model import (
     IN_IDEMPOTENT,
     IN_TXN,
     MALFORMED,
-    OF_LEVEL_7,
+    ON_FUNCTIONS,
     UNSTARTED,
     Asked,
     ModelSession,
@@ -94,7 +85,6 @@ from tests.state.model_run import (
     Coverage,
     FindStale,
     Junk,
-    RaiseLevel,
     ReadCapture,
     Restart,
     Run,
@@ -299,21 +289,13 @@ class Writer:
     # Steps
 
     def step(self) -> Step:
-        model = self.model
-        # Level 12 has rules of its own for messages, so it lasts longer.
-        percent = (
-            1.5 if model.level >= INBOXES_LEVEL else 10 if model.level >= FUNCTIONS_LEVEL else 5
-        )
-        percent = 3 if model.level >= VERDICTS_LEVEL else percent
-        if model.level < LEVEL and self.chance(percent):
-            return RaiseLevel()
         kinds = (
             (self.batch, 70),
-            (self.converse, 14 if model.level >= SIGNED_LEVEL else 2),
-            (self.park_message, 2 if model.level >= PARKING_LEVEL else 0),
-            (self.cancel_run, 1.5 if model.level >= PARKING_LEVEL else 0),
+            (self.converse, 14),
+            (self.park_message, 2),
+            (self.cancel_run, 1.5),
             (self.interrupt, 4),
-            (self.overflow, 4 if model.level >= OVERFLOW_LEVEL else 0),
+            (self.overflow, 4),
             (self.tick, 9),
             (self.reap, 4),
             (self.redeliver, 5),
@@ -410,7 +392,7 @@ class Writer:
         verdict = self.random.choice(
             (Remove(*held), Finish(*held), Finish(*held, b"a", 300), Store(*held, self._repeat()))
         )
-        if self.model.level >= PARKING_LEVEL and self.chance(40):
+        if self.chance(40):
             numbers = range(session.next_message + late_count)
             return op.Received(tuple(number for number in numbers if self.chance(60)), verdict)
         handled = self.mostly(self._seen(session), 30, session.first_unseen, None)
@@ -555,8 +537,8 @@ class Writer:
         random = self.random
         if kind in _ON_SESSION:
             return self._on_session(kind)
-        if kind in {*OF_LEVEL_7, op.Erase, op.ShortenKeep}:
-            return self._of_level_7(kind)
+        if kind in {*ON_FUNCTIONS, op.Erase, op.ShortenKeep}:
+            return self._on_functions(kind)
         match kind.__name__:
             case "New":
                 if len(self._sessions()) < POPULATION:
@@ -622,7 +604,7 @@ class Writer:
             case _:
                 return random.choice(_RAW)
 
-    def _of_level_7(self, kind: type[Asked]) -> Operation:
+    def _on_functions(self, kind: type[Asked]) -> Operation:
         random = self.random
         worker, active = (
             self.mostly(random.choice((b"u", b"v", b"ww")), 1, b""),
@@ -662,7 +644,7 @@ class Writer:
         epochs = [one.epoch + self.mostly(0, 10, 1) for one in sessions]
         ids = tuple(one.session_id for one in sessions)
         results: list[tuple[bytes, int] | None] = []
-        if self.model.level >= PARKING_LEVEL and self.chance(60):
+        if self.chance(60):
             results = [
                 (self._data(), self.mostly(1000, 40, 0, 0, 1, -1)) if self.chance(70) else None
                 for _ in ids[self.mostly(0, 3, 1) :]
@@ -701,7 +683,7 @@ class Writer:
         if self._sessions() and self.chance(20):  # start a child
             parent_id = self.random.choice(self._sessions()).session_id
             child_id = self.model.state.last_session_id + 1
-            follows = child_id % 2 if self.model.level >= PARKING_LEVEL else 0
+            follows = child_id % 2
             operations[:0] = (self._new(), Link(parent_id, (child_id,), 1, follows=follows))
         if self.chance(30):  # fail at the end, so that everything is undone
             operations.append(Append(MANY, None, b""))
@@ -925,19 +907,19 @@ class Writer:
         usual = self.random.choice(
             (Cause.REQUESTED, Cause.FAILED, Cause.DISCONNECTED, Cause.SHUTDOWN, Cause.STALE)
         )
-        if self.chance(25 if self.model.level >= DEFAULTS_LEVEL else 2):
+        if self.chance(25):
             return self.random.choice((Cause.PAUSES_GROUP, Cause.POSTPONES_GROUP))
         return self.mostly(usual, 1, Cause.PARKED, 9, -1)
 
     def _reason(self) -> str:
-        if self.model.level >= VERDICTS_LEVEL and self.chance(35):
+        if self.chance(35):
             return UNSTARTED + self.random.choice(("", ": why"))
         return self.mostly(self.random.choice(("", "x", "yy")), 1, "r" * 257)
 
 
-def play(seed: int | str, steps: int, *, level: int = LEVEL) -> Coverage:
+def play(seed: int | str, steps: int) -> Coverage:
     """Execute random steps. The notes of a failure tell how to repeat the run."""
-    run = Run(level=level)
+    run = Run()
     writer = Writer(run, Random(seed))
     script: list[Step] = []
     try:
@@ -946,21 +928,21 @@ def play(seed: int | str, steps: int, *, level: int = LEVEL) -> Coverage:
             run.do(script[-1])
         run.compare_nodes()
     except Exception as error:
-        short = shorten(script, level)
+        short = shorten(script)
         lines = "\n".join(f"    {step!r}," for step in short)
-        error.add_note(f"step {len(script)}; to repeat: play({seed!r}, {steps}, level={level})")
-        error.add_note(f"a shorter script ends with {failure_of_script(short, level)!r}:\n{lines}")
+        error.add_note(f"step {len(script)}; to repeat: play({seed!r}, {steps})")
+        error.add_note(f"a shorter script ends with {failure_of_script(short)!r}:\n{lines}")
         raise
     return run.coverage
 
 
-def random_batches(seed: int, *, level: int = LEVEL) -> Iterator[bytes]:
-    """The log entries of an endless random run. From an old `level`, the run raises it."""
-    run = Run(level=level)
+def random_batches(seed: int) -> Iterator[bytes]:
+    """The log entries of an endless random run."""
+    run = Run()
     yield run.nodes[0].log[0].data  # the first list of members
     writer = Writer(run, Random(seed))
     while True:
         step = writer.step()
         run.do(step)
-        if isinstance(step, Batch | Junk | RaiseLevel):
+        if isinstance(step, Batch | Junk):
             yield run.nodes[0].log[-1].data

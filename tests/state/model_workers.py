@@ -1,4 +1,4 @@
-"""The model's part for level 7: workers, their declarations, and deletions from the history."""
+"""The model's part for workers, their declarations, and deletions from the history."""
 
 import copy
 from dataclasses import dataclass, field
@@ -7,12 +7,6 @@ from typing import Any
 from ritornello_state import Act, Deleted, Limits, Phase, Result, limits, operations
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.errors import NameConflict, SessionNotFound
-from ritornello_state.old_levels import (
-    INBOXES_LEVEL,
-    RESULTS_LEVEL,
-    TURNS_LEVEL,
-    VERDICTS_LEVEL,
-)
 from ritornello_state.policy import History
 from ritornello_state.records import (
     CANCEL,
@@ -51,7 +45,7 @@ class ModelWorker:
 
 
 class DeclaringModel(Model):
-    """The reference state machine, with all levels."""
+    """The whole reference state machine."""
 
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
@@ -76,10 +70,7 @@ class DeclaringModel(Model):
 
     @property
     def size_bytes(self) -> int:
-        deletion_bytes = (
-            100 if self.level >= INBOXES_LEVEL else 240 if self.level >= RESULTS_LEVEL else 400
-        )
-        size_bytes = super().size_bytes + deletion_bytes * len(self.state.deletions)
+        size_bytes = super().size_bytes + 100 * len(self.state.deletions)
         for function in self.state.functions.values():
             size_bytes += limits.FUNCTION_BYTES
             for *_, body in function.declarations.values():
@@ -105,7 +96,7 @@ class DeclaringModel(Model):
         }
 
     def rows(self) -> set[tuple[int, Any]]:
-        """Kind and fields of the records of level 7 and later."""
+        """Kind and fields of the records that come after `LINK`."""
         found: set[tuple[int, Any]] = {
             (DELETION, (*key, *one)) for key, one in self.state.deletions.items()
         }
@@ -124,8 +115,7 @@ class DeclaringModel(Model):
             if session.lost_key:
                 found.add((SUPERSEDED, (session_id, session.lost_key)))
             if session.first_unseen is not None:
-                start = session.start or (session.timeout_at_ms, None)
-                found.add((INBOX, (session_id, session.first_unseen, *start)))
+                found.add((INBOX, (session_id, session.first_unseen, session.timeout_at_ms, None)))
         return found
 
     # Workers
@@ -148,12 +138,7 @@ class DeclaringModel(Model):
             self.now_ms,
             self.now_ms + 90_000,
         )
-        bound = (
-            self._headroom(adds_work=False)
-            if self.level >= VERDICTS_LEVEL
-            else self.limits.state_bytes
-        )
-        if self.size_bytes > max(size_bytes, bound):
+        if self.size_bytes > max(size_bytes, self._headroom(adds_work=False)):
             size_bytes = self.size_bytes
             self.state.functions, self.workers = before
             _raise_exceeded("state_bytes", size_bytes, self.limits.state_bytes)
@@ -174,9 +159,8 @@ class DeclaringModel(Model):
         for theme, one in operation.known:
             if one not in self.state.functions.get(theme, ModelFunction("")).declarations:
                 raise Fail(MALFORMED)
-        histories = range(5 if self.level >= TURNS_LEVEL else 4)
         for theme, name, history, _, body in operation.new:
-            if not 0 <= theme <= limits.THEME_MAX or history not in histories:
+            if not 0 <= theme <= limits.THEME_MAX or history not in range(5):
                 raise Fail(MALFORMED)
             if not 0 < len(name) <= limits.NAME_CHARS_MAX:
                 _raise_exceeded("name_chars", len(name), limits.NAME_CHARS_MAX)
@@ -257,7 +241,7 @@ class DeclaringModel(Model):
         for one in ids:
             if (session := self.find(one)) is not None:
                 epoch = session.epoch if session.phase is Phase.ACTIVE else None
-                self.cases["erased start"] += bool(session.start or session.starts)
+                self.cases["erased start"] += bool(session.starts)
                 self.is_erasing = True
                 self.do_Remove(operations.Remove(one, epoch))
                 self.is_erasing = False

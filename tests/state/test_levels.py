@@ -5,7 +5,6 @@ A checkpoint does not store its level. The loader derives it from the layout and
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import islice
 
 import pytest
 
@@ -15,10 +14,11 @@ from ritornello_state.errors import Malformed, UnknownOperation
 from ritornello_state.levels import LEVEL, LOWEST_LEVEL
 from ritornello_state.members import is_members
 from ritornello_state.policy import POLICY_RANGES
+from tests.formats import recorded_logs
 from tests.state.disk import Disk, whole
 from tests.state.driver import Driver, level_entry, replay, rich_batches
 from tests.state.examples import VALID
-from tests.state.model_steps import random_batches
+from tests.state.model_run import Node
 from tests.support.profiles import SEED
 
 LEVELS = range(1, LEVEL + 1)
@@ -111,11 +111,8 @@ def test_a_loaded_node_agrees_with_one_that_has_applied_the_log(level: int) -> N
 
 @pytest.fixture(scope="module")
 def history() -> list[bytes]:
-    return [
-        batch
-        for batch in islice(random_batches(SEED, level=LOWEST_LEVEL), 300)
-        if not is_members(batch)
-    ]
+    runs = recorded_logs.read("rising")
+    return [entry for entry, _ in runs[SEED % len(runs)] if not is_members(entry)]
 
 
 @pytest.mark.slow
@@ -131,3 +128,15 @@ def test_a_loaded_node_agrees_throughout_a_random_history(level: int, history: l
         disk.write_capture(original.capture_changes())
         check_agreement(original, load(disk), batches[first : first + 30])
     assert original.level == level
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["level-12", "level-13", "level-14", "rising"])
+def test_checkpoints_in_pieces_keep_the_outcomes_of_an_old_log(name: str) -> None:
+    for run in recorded_logs.read(name):
+        node = Node(StateMachine(level=LOWEST_LEVEL))
+        for index, (entry, recorded) in enumerate(run, 1):
+            assert recorded_logs.outcome(node.machine, node.apply(index, entry)) == recorded
+            node.read_capture(2000)  # after the last piece, it checks a restart
+            if index % 10 == 0:
+                node.begin_capture(everything=False, digested=True)

@@ -9,7 +9,6 @@ import pytest
 
 from ritornello_state import Cause, OnConflict
 from ritornello_state import operations as op
-from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.operations import (
     Acquire,
     AcquireSession,
@@ -38,7 +37,6 @@ from tests.state.model_run import (
     Compare,
     Coverage,
     FindStale,
-    RaiseLevel,
     ReadCapture,
     Restart,
     Run,
@@ -49,26 +47,23 @@ from tests.suite.tiers import slow_except
 from tests.support.profiles import SEED
 
 STEPS_A_RUN = 400
-LONG_RUNS = 300  # 120,000 steps
+LONG_RUNS = 450  # 180,000 steps
 
 
 @pytest.mark.slow
 def test_runs_reach_every_operation_failure_and_transition() -> None:
     """The seeds are fixed, so the result does not depend on luck."""
-    run = Run(level=LOWEST_LEVEL)
+    run = Run()
     parks = SetPolicy(1, (("max_attempts", 1),))
     finds = New(1, b"k", on_conflict=OnConflict.RETURN_EXISTING)
     rare_transitions = _batches(
         [parks, New(1), Tick(100_000), Store(1, 1, cause=Cause.STALE)],
-        RaiseLevel(),
         [New(1, b"k"), Await(2, 1, 0), finds, Store(2, None, 0)],
         [Acquire((1,)), Store(2, 2), finds],
-        [New(1), Store(3, 1), Send(3, "early")],
-        *[RaiseLevel()] * 9,
-        [Send(3, "later")],
+        [NameTheme(1, "n"), New(1, data=b'{"function":"n"}'), Send(3, "to a run")],
+        [op.Replace(3, 1, b"no call"), Send(3, "to a job")],
         [SetLimits((("state_bytes", 2**20),)), New(2, b"k"), Finish(4, 1, bytes(600_000), 9)],
         [Send((2, b"k"), "said", start=b""), Acquire((2,)), Append(5, 2, bytes(2**20))],
-        RaiseLevel(),
         [SetLimits((("state_bytes", 2**22),)), New(3, data=bytes(2**20))],
         [SetLimits((("state_bytes", 2**20),))],
         *[[Store(6, epoch, 0, reason=str(epoch)), Acquire((3,))] for epoch in range(1, 6)],
@@ -79,10 +74,9 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
     coverage = run.coverage
     coverage.add(_cancelled_run())
     coverage.add(_steered_jobs())
+    coverage.add(_taken_keys())
     coverage.add(_rare_ends())
     coverage.add(_invalid_messages(0))
-    for number in (9, 21, 30, 40):
-        coverage.add(play(f"everything {number}", STEPS_A_RUN, level=LOWEST_LEVEL))
     for number in (0, 1, 2, 12, 13):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
@@ -139,12 +133,11 @@ def _cancelled_run() -> Coverage:
 
 def _rare_ends() -> Coverage:
     """Ends with messages, which few seeds reach."""
-    run = Run(level=14)
+    run = Run()
     call = b'{"function":"n"}'
     for step in _batches(
         [NameTheme(1, "n"), NameTheme(1, "other"), New(1, b"run", call)],
         [Send((1, b"run"), "late", start=call), op.Handled(0, op.Remove(1, 1))],
-        RaiseLevel(),
         [New(2), Send(3, "parked"), op.Handled(0, op.Remove(3, 1)), op.Erase((3,), 1000)],
         [AcquireSession(2), Send(2, CANCEL), op.Received((0, 1), Finish(2, 2, b"undone", 1000))],
         [New(2, b"k"), Await(5, 3, 0), Append(5, None, b"waits"), op.Link(5, (2,))],
@@ -152,6 +145,18 @@ def _rare_ends() -> Coverage:
         [Send(5, "received"), op.Handled(1, Store(5, 4)), AcquireSession(5)],
         [Send((2, b"k"), "late", start=b"next"), New(3, data=bytes(2**20))],
         [SetLimits((("state_bytes", 2**20),)), Txn((Append(5, 5, b"more"), op.Remove(5, 5)))],
+    ):
+        run.do(step)
+    return run.coverage
+
+
+def _taken_keys() -> Coverage:
+    """A start finds an active job, and a cancelled job. A client changes a waiting job."""
+    run = Run()
+    finds = New(1, b"k", on_conflict=OnConflict.RETURN_EXISTING)
+    for step in _batches(
+        [New(1, b"k"), finds, op.Cancel(1), finds],
+        [New(1), Await(2, 1, 0), Store(2, None, 300), op.Remove(2, None)],
     ):
         run.do(step)
     return run.coverage
@@ -185,8 +190,6 @@ def test_the_current_rules_agree_with_the_model(number: int) -> None:
 def test_soak(capsys: pytest.CaptureFixture[str]) -> None:
     coverage = Coverage()
     for number in range(LONG_RUNS):
-        coverage.add(play(f"{SEED}/{number}", STEPS_A_RUN, level=LOWEST_LEVEL))
-    for number in range(LONG_RUNS // 2):
         coverage.add(play(f"{SEED}/current {number}", STEPS_A_RUN))
     with capsys.disabled():
         print(f"\nseed {SEED}: {coverage.report()}")  # noqa: T201 - what a soak is for
