@@ -1,1 +1,1 @@
-"""Reads runs: their journals (docs/journal.md), arguments, causes, questions and history."""
+"""Reads, selects, cancels and erases runs, for a `Caller`. Their journals: docs/journal.md."""

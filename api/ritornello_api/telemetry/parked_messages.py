@@ -4,7 +4,6 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.schemas.identifiers import session_text
@@ -35,11 +34,10 @@ _Topic = tuple[str, int]  # a key of `_TEXTS`, and a theme
 class ParkedMessageMeters:
     """Writes at most one line in `LOG_PERIOD_S` for each topic. The next line counts the rest."""
 
-    def __init__(self, gateway: Gateway, is_celery_queue: Callable[[str], bool]) -> None:
+    def __init__(self, gateway: Gateway) -> None:
         self.totals = dict.fromkeys(_TEXTS, 0)  # since the node's start
         self.by_theme: Counter[int] = Counter()  # the current messages, as of the last count
         self._gateway = gateway
-        self._is_celery_queue = is_celery_queue
         self._unlogged: Counter[_Topic] = Counter()
         self._last_ids: dict[_Topic, int] = {}
         self._muted: set[_Topic] = set()
@@ -71,8 +69,7 @@ class ParkedMessageMeters:
 
     def _matters(self, message: ParkedMessage) -> bool:
         """False for Celery's mark of a revoked task, which a task that has ended does not need."""
-        theme_name = self._gateway.state.theme_name(message.theme_id)
-        return message.name != _REVOKED or not self._is_celery_queue(theme_name)
+        return message.name != _REVOKED or not self._gateway.is_celery_queue(message.theme_id)
 
     def _add(self, topic: _Topic, session_id: int, count: int) -> None:
         event, _ = topic

@@ -1,6 +1,6 @@
 """The warnings about a cluster, and the rules for them.
 
-The console, the command line, alerts and logs show the same list: see `telemetry.warning_list`.
+The console, the command line, alerts and logs show the same list: see `warning_list`.
 `docs/reference/warnings.md` has a table of all codes.
 """
 

@@ -11,7 +11,7 @@ from aiohttp import ClientSession
 
 import ritornello
 from ritornello.testing import LocalServer
-from ritornello_api.routes.runs import cancel_and_repair
+from ritornello_api.runs import bulk_actions
 from tests.api.http.client import Client, token_holders
 from tests.api.runs.calls import act
 from tests.api.servers import REPLICA, server
@@ -371,14 +371,14 @@ async def test_after_a_conflict_a_run_is_cancelled_if_it_still_passes_the_filter
     http: Client, monkeypatch: pytest.MonkeyPatch, query: str, skipped: dict[str, int]
 ) -> None:
     id = (await http.post("/v1/functions/ship/runs", json={"after": "1d"})).json["id"]
-    submit = cancel_and_repair.submit
+    submit = bulk_actions.submit
 
     async def after_another_change(call: Any, *args: Any, **kwargs: Any) -> bool:
         monkeypatch.undo()
         assert await submit(call, [{"op": "store", "id": id, "repeat_after": 0.0}], None)
         return await submit(call, *args, **kwargs)
 
-    monkeypatch.setattr(cancel_and_repair, "submit", after_another_change)
+    monkeypatch.setattr(bulk_actions, "submit", after_another_change)
     done = await act(http, query, "cancel", force=True)
     assert (done["count"], done["skipped"]) == (0 if skipped else 1, skipped)
     assert (await http.get(f"/v1/sessions/{id}")).status == (200 if skipped else 404)

@@ -7,7 +7,7 @@ import pytest
 
 import ritornello
 from ritornello.testing import LocalServer
-from ritornello_api.routes.runs import cancel_and_repair
+from ritornello_api.runs import cancelling
 from ritornello_api.schemas.problems import refusal
 from tests.api.http.client import Client
 from tests.api.runs.calls import act
@@ -106,7 +106,7 @@ async def test_a_repeated_cancel_reaches_the_children_that_the_first_has_missed(
     async with ritornello_server.run(app) as running:
         await http.post("/v1/functions/order/runs", json={"args": ["first"]})
         await running.advance("1m")
-    submit = cancel_and_repair.submit
+    submit = cancelling.submit
 
     async def refusing_the_child(call, operations, *args, **kwargs) -> bool:
         if operations[0]["id"] == "2":
@@ -114,7 +114,7 @@ async def test_a_repeated_cancel_reaches_the_children_that_the_first_has_missed(
             raise refusal("run_changed", "the run changes too quickly", retryable=True)
         return await submit(call, operations, *args, **kwargs)
 
-    monkeypatch.setattr(cancel_and_repair, "submit", refusing_the_child)
+    monkeypatch.setattr(cancelling, "submit", refusing_the_child)
     path, fields = "/v1/runs/1/cancel", {}
     if is_bulk:
         plan = await act(http, "function=order", "cancel", dry_run=True)

@@ -12,7 +12,8 @@ import msgspec
 import pytest
 
 import ritornello
-from ritornello_api.telemetry import activity, functions, warning_list
+from ritornello_api.telemetry import activity, functions
+from ritornello_api.warnings import warning_list
 from ritornello_runs.failures import LOSS
 from ritornello_runs.records import NEEDS_OTHER_CODE, NEEDS_SECRET, in_a_row
 from tests.api.http.client import Client, client

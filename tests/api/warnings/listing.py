@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ritornello_api.telemetry import warning_list
+from ritornello_api.warnings import warning_list
 from ritornello_api.warnings.rules import LEVELS
 from ritornello_cluster import MemberStatus
 from tests.api.http.client import Client

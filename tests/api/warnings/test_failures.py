@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ritornello_api.telemetry import warning_list
+from ritornello_api.warnings import warning_list
 from tests.api.http.client import Client, client, token_holders
 from tests.api.in_memory import in_memory
 from tests.api.servers import running, server, three_nodes

@@ -17,8 +17,7 @@ from ritornello.common.clock import WAS_SUSPENDED
 from ritornello.runs.records import ISOLATED, KEPT_APART, NEEDS_DATABASE
 from ritornello.sessions.session_base import TOLD_TO_STOP
 from ritornello_api.process.clock import wall_ms
-from ritornello_api.telemetry import warning_list
-from ritornello_api.warnings import rules, stalls
+from ritornello_api.warnings import rules, stalls, warning_list
 from ritornello_api.warnings.stalls import Stalls
 from ritornello_state.policy import POLICY_RANGES
 from tests.api.http.client import Client, client

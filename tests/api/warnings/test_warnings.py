@@ -13,8 +13,7 @@ from aiohttp import ClientError, ClientSession
 
 from ritornello_api.node.gateway import ThemeView
 from ritornello_api.settings.build import OperationSettings
-from ritornello_api.telemetry import warning_list
-from ritornello_api.warnings import rules
+from ritornello_api.warnings import rules, warning_list
 from ritornello_api.warnings.rules import CODES
 from ritornello_cluster import Security
 from ritornello_cluster.availability import DISK_HANGS

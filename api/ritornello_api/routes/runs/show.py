@@ -4,10 +4,11 @@ from aiohttp import web
 from msgspec import UNSET
 
 from ritornello_api.http.calls import Call, number_in
-from ritornello_api.routes.runs.lookup import find, find_ended, target_of
+from ritornello_api.routes.runs.requests import target_of
 from ritornello_api.routes.runs.responses import StepsAnswer
 from ritornello_api.runs.ended import EndedRun
 from ritornello_api.runs.journals import Pacer
+from ritornello_api.runs.lookup import find, find_ended
 from ritornello_cluster.history.rows import END_MAX
 from ritornello_runs.answers import Step
 from ritornello_runs.status import OpenRun

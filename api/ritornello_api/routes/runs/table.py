@@ -23,7 +23,6 @@ from ritornello_api.routes.runs import (
     cancel_and_repair,
     counts,
     deleting,
-    erasing,
     lists,
     questions,
     requests,
@@ -32,6 +31,7 @@ from ritornello_api.routes.runs import (
     start_and_send,
     statistics,
 )
+from ritornello_api.runs.bulk_actions import ActionFields
 from ritornello_api.schemas.requests import Duration, PageSize
 from ritornello_api.security import Scope
 from ritornello_runs.answers import Run, RunChanges, RunCounts, RunPhase
@@ -193,7 +193,7 @@ RUN_ROUTES = (
             "/v1/run_actions",
             "runs_act",
             actions.act,
-            requests.ActionFields,
+            ActionFields,
             Reply(200, RunChanges),
         ),
         options=(*_FILTERS, LIMIT, CURSOR),
@@ -202,7 +202,7 @@ RUN_ROUTES = (
     _post(
         "/v1/runs/{id}/erase",
         "runs_erase",
-        erasing.erase,
+        deleting.erase,
         requests.NoFields,
         Reply(200, RunChanges),
         scope=Scope.ADMIN,

@@ -13,7 +13,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Struct
@@ -25,17 +25,17 @@ from ritornello_api.process.clock import wall_ms
 from ritornello_api.schemas.identifiers import theme_number
 from ritornello_api.security.files import Watched
 from ritornello_api.security.tls import ServerTls
-from ritornello_api.telemetry.activity import Activity
-from ritornello_api.telemetry.counters import LoopLag
-from ritornello_api.telemetry.parked_messages import ParkedMessageMeters
 from ritornello_api.warnings import rules, stall_causes
+from ritornello_api.warnings.failures import Failures
 from ritornello_api.warnings.forecast import Forecast
 from ritornello_api.warnings.full_workers import full_workers
 from ritornello_api.warnings.last_backup import LastBackup
 from ritornello_api.warnings.rules import CODES, IDLE_MS, LEVELS, ClusterWarning
 from ritornello_api.warnings.slow_commits import Counters, SlowCommits, Vitals
+from ritornello_api.warnings.stalls import Stalls
 from ritornello_api.warnings.unserved_runs import UnservedRuns
 from ritornello_cluster import MemberStatus
+from ritornello_cluster.histogram import Histogram
 from ritornello_state.limits import MINUTE_MS
 
 THEMES_MAX = 100  # maximum number of themes with warnings in one list
@@ -82,24 +82,44 @@ class _Seen:
     is_logged: bool = False
 
 
+class Activity(Protocol):
+    """What the node has counted in its log: see `telemetry.activity`."""
+
+    failures: Failures
+    stalls: Stalls
+    is_counting: bool
+
+    def mostly_failing(self) -> dict[int, int]: ...
+
+
 class WarningList:
     """The warnings that a node knows. Use it once the node has started."""
 
     def __init__(
-        self, gateway: Gateway, node_id: str, files: Mapping[str, Watched[Any]], activity: Activity
+        self,
+        gateway: Gateway,
+        node_id: str,
+        activity: Activity,
+        *,
+        files: Mapping[str, Watched[Any]],
+        loop_lag_s: Histogram,
+        parked_counts: Callable[[], Mapping[int, int]],
     ) -> None:
-        """`files` has the front end's tokens and TLS files, by their names in the metrics."""
+        """`files` has the front end's tokens and TLS files, by their names in the metrics.
+
+        `parked_counts` returns the number of parked messages of each theme.
+        """
         self.counts: dict[str, int] = dict.fromkeys(CODES, 0)  # warnings by code, for the metric
         self.lasting: list[str] = []  # codes of the warnings that are not just due to a restart
         self.tls: ServerTls | None = None  # TLS of the front end, if it is used
         self.last_backup = LastBackup()
         self.login_problem: Callable[[], str] = lambda: ""
-        self.loop_lag = LoopLag()  # the front end sets the one that runs
-        self.parked_messages = ParkedMessageMeters(gateway, self.is_celery_queue)
 
         self._gateway = gateway
         self._node_id = node_id
         self._files = files
+        self._loop_lag_s = loop_lag_s
+        self._parked_counts = parked_counts
         self._seen: dict[tuple[str, str | None, str | None], _Seen] = {}
         self._samples = deque([_Sample(0, 0.0, 0)], maxlen=10 * _MINUTE + 1)
         self._slow_commits = SlowCommits(node_id)
@@ -218,12 +238,6 @@ class WarningList:
                     return  # the leader's warning covers all nodes
         yield from self._slow_commits.check(vitals, len(voters))
 
-    def is_celery_queue(self, name: str) -> bool:
-        """Whether the broker for Celery keeps bindings under the prefix of this theme."""
-        prefix, dot, _ = name.partition(".")
-        bindings = theme_number(f"{prefix}._bindings") if dot else None
-        return bindings is not None and self._gateway.state.theme(bindings) is not None
-
     def _of_themes(self, may_theme: Callable[[int], bool]) -> Iterator[ClusterWarning]:
         now_ms = self._gateway.time_ms
         filling = self._forecast.warning
@@ -249,12 +263,12 @@ class WarningList:
             is_function = self._gateway.is_declared(troubled.theme)
             # The warning about full workers already explains why a blocked theme is late.
             view = troubled._replace(oldest_due_ms=None) if troubled.theme in blocked else troubled
-            is_celery = not is_function and self.is_celery_queue(troubled.name)
+            is_celery = not is_function and self._gateway.is_celery_queue(troubled.theme)
             yield from rules.of_theme(
                 view, now_ms, is_stuck=is_stuck, is_function=is_function, is_celery=is_celery
             )
 
-        parked_counts = self.parked_messages.by_theme
+        parked_counts = self._parked_counts()
         for theme in islice(filter(may_theme, parked_counts), THEMES_MAX):
             name = str(self._gateway.theme_label(theme))
             yield rules.of_parked_messages(name, parked_counts[theme])
@@ -321,7 +335,7 @@ class WarningList:
         writes = metrics.fsync_s
         self._samples.append(_Sample(writes.count, writes.total, metrics.reaped["stale"]))
         self._standby_lags_s = metrics.standby_lag_s
-        counters = Counters.read(metrics, self.loop_lag.late_s.values())
+        counters = Counters.read(metrics, self._loop_lag_s.values())
         self._slow_commits.add(counters, gateway.members(), gateway.leader or "")
         self._forecast.update(gateway.state, gateway.time_ms)
 

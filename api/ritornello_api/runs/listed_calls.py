@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from functools import partial
 
-from ritornello_api.http.calls import Call
-from ritornello_api.routes.runs import history
+from ritornello_api.runs import history
+from ritornello_api.runs.caller import Caller
 from ritornello_api.runs.journals import Pacer
 from ritornello_cluster.history.file import HistoryFile
 from ritornello_runs.answers import Run
@@ -31,12 +31,12 @@ async def add(runs: Sequence[Run], first_chunks: Sequence[bytes]) -> None:
         await pacer.spend(min(len(chunk), _CALL_BYTES_MAX) + 1024)
 
 
-async def add_ended(call: Call, runs: Sequence[Run]) -> None:
+async def add_ended(caller: Caller, runs: Sequence[Run]) -> None:
     """Like `add`, with the calls that the history still has. Raises `Refusal`."""
     ends = [int(run.end or 0) for run in runs]
-    now_ms = call.front.gateway.time_ms
+    now_ms = caller.gateway.time_ms
     chunks: dict[int, bytes] = {}
     while missing := [end for end in ends if end not in chunks]:
-        calls = await history.read(call, partial(HistoryFile.calls, ends=missing, now_ms=now_ms))
+        calls = await history.read(caller, partial(HistoryFile.calls, ends=missing, now_ms=now_ms))
         chunks |= calls.value
     await add(runs, [chunks[end] for end in ends])

@@ -9,21 +9,18 @@ from dataclasses import replace
 
 from msgspec import UNSET
 
-from ritornello_api.http.calls import Call, checked
-from ritornello_api.routes.runs import history
+from ritornello_api.runs import history
+from ritornello_api.runs.caller import Caller
 from ritornello_api.runs.ended import EndedRun, add_result
 from ritornello_api.runs.journals import Pacer, open_run
-from ritornello_api.schemas.conversions import key_of
 from ritornello_api.schemas.conversions import session_of as id_of
-from ritornello_api.schemas.identifiers import A_NAME, session_number, theme_number
-from ritornello_api.schemas.problems import Refusal, ResultNotKept, bad_request, refusal
+from ritornello_api.schemas.problems import Refusal, refusal
 from ritornello_api.schemas.responses import SessionView
-from ritornello_api.security import Forbidden, Scope
+from ritornello_api.security import Scope
 from ritornello_cluster.history import keeper
 from ritornello_runs.answers import Gap
 from ritornello_runs.lines import utc
 from ritornello_runs.status import OpenRun
-from ritornello_state import Failure
 from ritornello_state.operations import Target
 
 NOT_READABLE = "your token cannot read its status"
@@ -51,73 +48,34 @@ def has_ended(summary: str) -> Refusal:
     return refusal("run_ended", f"the run has ended: {summary}")
 
 
-def theme_of(call: Call, function: str) -> int:
-    """The theme of a function that the caller may use. Raises `Refusal`."""
-    number = theme_number(function)
-    if number is None:
-        raise bad_request(f"{function[:80]!a} is not a function: write {A_NAME}")
-    if not call.principal.may_theme(number):
-        raise Forbidden(f"this token is not for {function}")
-    return call.front.names.number(function)
-
-
-def target_of(call: Call) -> Target:
-    """The run in the path, by id or by function and key. Raises `Refusal`."""
-    key = call.parameters.get("key")
-    if key is not None:
-        return theme_of(call, call.parameters["function"]), key_of(key)
-    number = session_number(call.parameters["id"])
-    if number is None:
-        raise not_found()
-    return number
-
-
-async def session_of(call: Call, target: Target, wait_ms: int = 0) -> SessionView | None:
-    """This node's copy of a session, once it is done, parked or removed, or after `wait_ms`."""
-    endings = call.front.endings
-    gateway = call.front.gateway
-    outline = gateway.outline(target)
-    if outline is None or not call.principal.may_theme(outline.theme):
-        return None
-    if wait_ms:
-        call.request.need_client()
-    session: SessionView | Failure | None = await call.wait_for(
-        lambda callback: endings.read(
-            outline.session_id, wait_ms, lambda _, view: callback(view), is_stale=True
-        ),
-        leave=endings.leave,
-    )
-    return None if isinstance(session, ResultNotKept) else checked(session)
-
-
 async def run_of(session: SessionView) -> OpenRun | EndedRun | None:
     if session.phase == "done":
         return EndedRun.of_session(session)
     return await open_run(session, Pacer())
 
 
-async def find(call: Call, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:
+async def find(caller: Caller, target: Target, wait_ms: int = 0) -> OpenRun | EndedRun:
     """Find a run, in the history too. Raises `Refusal`."""
-    await call.catch_up()
-    target = call.front.gateway.session_id(target) or target  # another run may get the key
-    session = await session_of(call, target, wait_ms)
+    await caller.catch_up()
+    target = caller.gateway.session_id(target) or target  # another run may get the key
+    session = await caller.session_of(target, wait_ms)
     run = None if session is None else await run_of(session)
 
     # The history may know a run whose session is gone, or has no readable result.
     if session is None or (run is None and session.phase == "done"):
-        return await find_ended(call, target)
+        return await find_ended(caller, target)
     if run is None:
         raise not_found(_NO_RUN)
     if isinstance(run, OpenRun) or wait_ms:  # a wait is answered without details
         return run
-    return await _with_details(call, run, session)
+    return await _with_details(caller, run, session)
 
 
-async def _with_details(call: Call, ended: EndedRun, session: SessionView) -> EndedRun:
+async def _with_details(caller: Caller, ended: EndedRun, session: SessionView) -> EndedRun:
     """Add what the history knows of a run whose result is kept. The result never depends on it."""
     ended_ms = session.updated_ms
     try:
-        row = await history.row_of(call, id_of(session.id), within_ms=_OPTIONAL_MS)
+        row = await history.row_of(caller, id_of(session.id), within_ms=_OPTIONAL_MS)
     except Refusal:
         gaps = [Gap(from_ms=ended_ms, to_ms=ended_ms)]
     else:
@@ -132,32 +90,32 @@ async def _with_details(call: Call, ended: EndedRun, session: SessionView) -> En
 
 
 async def find_ended(
-    call: Call, target: Target, end: int | None = None, within_ms: int | None = None
+    caller: Caller, target: Target, end: int | None = None, within_ms: int | None = None
 ) -> EndedRun:
     """Find a run in the history, or its round with this `end`. Raises `Refusal`."""
-    row = await history.row_of(call, target, end, within_ms)
+    row = await history.row_of(caller, target, end, within_ms)
     if row.value is None:
         raise not_found(gaps=row.gaps)
     summary = row.value.summary
-    ended = await EndedRun.of_row(row.value, str(call.front.gateway.theme_label(summary.theme)))
+    ended = await EndedRun.of_row(row.value, str(caller.gateway.theme_label(summary.theme)))
     # A newer round, or a newer run with this key, may have ended in a gap.
     if end is None and (summary.is_round or not isinstance(target, int)):
         ended.run.gaps = history.gaps_of(row.gaps, summary.ended_ms, None) or UNSET
     return ended
 
 
-async def find_open(call: Call, target: Target) -> OpenRun:
+async def find_open(caller: Caller, target: Target) -> OpenRun:
     """Find a run to change. Raises `Refusal`."""
-    await call.catch_up()
-    session = await session_of(call, target)
+    await caller.catch_up()
+    session = await caller.session_of(target)
     run = None if session is None else await run_of(session)
     if session is None:
         with suppress(Refusal):  # the history is read only to give a better error
-            run = await find_ended(call, target, within_ms=_OPTIONAL_MS)
+            run = await find_ended(caller, target, within_ms=_OPTIONAL_MS)
     if run is None:
         raise not_found() if session is None else not_found(_NO_RUN)
     if isinstance(run, EndedRun):
-        if not call.principal.may(Scope.READ):
+        if not caller.principal.may(Scope.READ):
             raise has_ended(NOT_READABLE)
         ended = run.run
         key = f", with the key {ended.key!r}" if ended.key else ""

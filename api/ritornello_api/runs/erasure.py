@@ -2,23 +2,20 @@
 
 from typing import NamedTuple
 
-from aiohttp import web
 from msgspec.structs import replace
 
-from ritornello_api.http.calls import Call
 from ritornello_api.node.readonly import Session
-from ritornello_api.routes.runs import history, lists
-from ritornello_api.routes.runs.lookup import not_found
-from ritornello_api.routes.runs.requests import NoFields, fields_of
+from ritornello_api.runs import history, selection
+from ritornello_api.runs.caller import Caller
 from ritornello_api.runs.causes import function_of
 from ritornello_api.runs.children import Children
+from ritornello_api.runs.lookup import not_found
 from ritornello_api.schemas.conversions import session_of as id_of
-from ritornello_api.schemas.identifiers import session_number, session_text, theme_number
+from ritornello_api.schemas.identifiers import session_text, theme_number
 from ritornello_api.security import Scope
 from ritornello_api.security.errors import Forbidden
 from ritornello_api.sessions import parked_messages
 from ritornello_api.sessions.parked_messages import Parked
-from ritornello_api.telemetry.audit import DONE
 from ritornello_cluster.history.rows import Query
 from ritornello_runs.answers import Effects, Run, RunChanges
 from ritornello_runs.records import SCHEDULE
@@ -42,35 +39,21 @@ class _Run(NamedTuple):
 Runs = dict[int, _Run]  # by id
 
 
-async def erase(call: Call) -> web.Response:
-    """Erase a run or job, open or ended, with all its descendants.
-
-    Open runs end immediately, without a cleanup. A repeated request succeeds, with a `count` of 0.
-    """
-    await fields_of(call, NoFields)
-    await call.catch_up()
-    erasure = Erasure(call, RunChanges(call.parameters["id"]), Children(call.front.gateway))
-    await erasure.select_id(session_number(call.parameters["id"]) or 0)
-    await erasure.add_descendants()
-    await erasure.submit()
-    return call.answer(erasure.answer)
-
-
 class Erasure:
     """Collects runs, counts them in `answer`, and erases them. All methods raise `Refusal`."""
 
-    def __init__(self, call: Call, answer: RunChanges, children: Children) -> None:
-        call.principal.require(Scope.ADMIN)
+    def __init__(self, caller: Caller, answer: RunChanges, children: Children) -> None:
+        caller.principal.require(Scope.ADMIN)
         self.answer = answer
         self.children = children
-        self._call = call
-        self._gateway = call.front.gateway
+        self._caller = caller
+        self._gateway = caller.gateway
         self._runs: Runs = {}
 
     async def select_id(self, id: int) -> None:
         """Select a run, even if only files have it."""
         gateway = self._gateway
-        principal = self._call.principal
+        principal = self._caller.principal
         if not id or gateway.is_unused_id(id):
             raise not_found()
 
@@ -88,7 +71,7 @@ class Erasure:
 
     async def select_page(
         self,
-        filters: lists.Filters,
+        filters: selection.Filters,
         position: tuple[int, ...],
         began_ms: int,
         *,
@@ -98,18 +81,19 @@ class Erasure:
         # The sources follow each other: 0 is the open runs and jobs, 1 the kept results, 2 the
         # history, and 3 the parked messages.
         source, before = position
-        call = self._call
+        caller = self._caller
         if source == _PARKED_SOURCE:
             after = await self._select_parked(filters, before, began_ms, ended=ended)
             return (source, after) if after else None
 
         if source == 0 and not ended:
-            runs, before = await lists.erasable_page(call, filters, before)
+            runs, before = await selection.erasable_page(caller, filters, before)
         elif source <= 1:  # a result can be kept longer than its row in the history
             source = 1
-            runs, before = await lists.kept_page(call, filters, before)
+            runs, before = await selection.kept_page(caller, filters, before)
         else:
-            page, before = await lists.ended_page(call, filters, before, history.search_all)
+            page = await selection.ended_page(caller, filters, before, history.search_all)
+            before = page.before
             self.answer.gaps = page.gaps
             runs = [run for run in page.runs if not self._was_listed(run.id, filters, ended=ended)]
 
@@ -125,7 +109,7 @@ class Erasure:
         last_source = _PARKED_SOURCE if self._gateway.state.theme(UNRECEIVED) else _HISTORY_SOURCE
         return None if source >= last_source or ended is False else (source + 1, 0)
 
-    def _select_listed(self, run: Run, filters: lists.Filters, *, has_ended: bool) -> None:
+    def _select_listed(self, run: Run, filters: selection.Filters, *, has_ended: bool) -> None:
         session = self._gateway.open_session(id_of(run.id))
         if session is not None and has_ended:
             self._skip("only an earlier round of the open run passes the filter")
@@ -137,7 +121,7 @@ class Erasure:
             self.answer.add(effects=partial_match(filters, run))
 
     async def _select_parked(
-        self, filters: lists.Filters, after: int, began_ms: int, *, ended: bool | None
+        self, filters: selection.Filters, after: int, began_ms: int, *, ended: bool | None
     ) -> int:
         """Select runs that only their parked messages lead to. Returns the next `after`."""
         gateway = self._gateway
@@ -145,15 +129,15 @@ class Erasure:
         def is_wanted(parked: Parked) -> bool:
             message = parked.message
             return (
-                self._call.principal.may_theme(message.theme_id)
+                self._caller.principal.may_theme(message.theme_id)
                 and gateway.open_session(message.session_id) is None
-                and lists.has_passing_run(gateway, filters, parked)
+                and selection.has_passing_run(gateway, filters, parked)
                 and not self._was_listed(session_text(message.session_id), filters, ended=ended)
                 and parked_messages.first_of(gateway.state, message.session_id) == parked
             )
 
         page, after = await parked_messages.page(gateway, after, filters.limit, is_wanted)
-        query = lists.history_query(self._call, filters, 0)
+        query = selection.history_query(self._caller, filters, 0)
         for parked in page:
             run_id = parked.message.session_id
             if await self._rows(replace(query, id=run_id, text=filters.search)):
@@ -164,12 +148,12 @@ class Erasure:
                 self._select(run_id, _run_of(parked))
         return after
 
-    def _was_listed(self, id: str, filters: lists.Filters, *, ended: bool | None) -> bool:
+    def _was_listed(self, id: str, filters: selection.Filters, *, ended: bool | None) -> bool:
         """Whether an ended run was already on a page of open runs or of kept results."""
         session = self._gateway.state.session(id_of(id))
         if session is None or session.phase is not Phase.DONE:
-            return bool(session and not ended and lists.is_erasable(filters, session))
-        return lists.is_kept(self._gateway, filters, session)
+            return bool(session and not ended and selection.is_erasable(filters, session))
+        return selection.is_kept(self._gateway, filters, session)
 
     def _skip(self, why: str) -> None:
         self.answer.found += 1
@@ -184,7 +168,7 @@ class Erasure:
         self._runs[id] = run
         if run.theme is None or self.children.are_steps(run.theme):
             return
-        if not self._call.principal.may_theme(run.theme):
+        if not self._caller.principal.may_theme(run.theme):
             raise Forbidden("a run has a descendant whose function this token may not use")
 
         function = str(self._gateway.theme_label(run.theme))
@@ -221,7 +205,7 @@ class Erasure:
     async def _rows(self, query: Query) -> Runs:
         runs: Runs = {}
         while True:
-            page = await history.search_all(self._call, query, of_all_functions=True)
+            page = await history.search_all(self._caller, query, of_all_functions=True)
             self.answer.gaps = history.gaps_of(page.gaps, None, None)
             runs |= {run.id: _Run(run.theme, run.key == SCHEDULE_KEY) for run in page.value.runs}
             if page.value.cursor is None:
@@ -242,17 +226,17 @@ class Erasure:
                 return
 
     async def _erase(self, ids: list[int]) -> None:
-        call = self._call
-        outcome = "unknown"
+        caller = self._caller
+        is_done = False
         schedules = tuple(self._runs[id].theme or 0 for id in ids if self._runs[id].is_schedule)
         operation = Erase(tuple(ids), self._gateway.history.keep_ms, schedules)
         try:
-            await call.submit(encode(operation), weight=len(ids) or 1)
-            outcome = DONE
+            await caller.submit(encode(operation), weight=len(ids) or 1)
+            is_done = True
         finally:
             if ids:
                 details = {"ids": [*map(session_text, ids)]}
-                call.front.audit.write(call.actor, "runs_erased", outcome, details)
+                caller.audit("runs_erased", details, is_done=is_done)
 
 
 def _is_schedule(session: Session) -> bool:
@@ -263,7 +247,7 @@ def _run_of(parked: Parked) -> _Run:
     return _Run(parked.message.theme_id, parked.message.key == SCHEDULE_KEY)
 
 
-def partial_match(filters: lists.Filters, run: Run) -> Effects:
+def partial_match(filters: selection.Filters, run: Run) -> Effects:
     """Count a run that an action takes although `search` is not its whole key, group or id."""
     if filters.search in {None, run.key, run.group, run.id}:
         return {}

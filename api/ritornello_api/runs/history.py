@@ -7,7 +7,7 @@ from functools import partial
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from ritornello_api.http.calls import Call
+from ritornello_api.runs.caller import Caller
 from ritornello_api.schemas.problems import Refusal, refusal
 from ritornello_cluster.history import keeper, rows
 from ritornello_cluster.history.file import HistoryFile
@@ -17,22 +17,22 @@ from ritornello_runs.calls import Argument
 from ritornello_runs.causes import Failure, cause_in
 from ritornello_state.operations import Target
 
-Search = Callable[[Call, rows.Query], Awaitable[Found[rows.Page]]]
+Search = Callable[[Caller, rows.Query], Awaitable[Found[rows.Page]]]
 
 _THEMES_MAX = 256  # a query names the token's themes only if there are at most this many
 
 
-def note_on(call: Call, theme: int | None) -> str | UnsetType:
+def note_on(caller: Caller, theme: int | None) -> str | UnsetType:
     """A hint if a function has no history, since an empty answer would look like good news."""
-    if theme is None or call.front.gateway.state.history_of(theme):
+    if theme is None or caller.gateway.state.history_of(theme):
         return UNSET
     return "this function has no history: no worker has declared it, or its policy turns it off"
 
 
-async def read[T](call: Call, work: Callable[[HistoryFile], T]) -> Found[T]:
+async def read[T](caller: Caller, work: Callable[[HistoryFile], T]) -> Found[T]:
     """Do some work with the file, in its thread. Raises `Refusal`."""
     try:
-        return await call.front.gateway.history.read(work)
+        return await caller.gateway.history.read(work)
     except HistoryUnavailableError as error:
         raise _unavailable(str(error)) from error
 
@@ -42,13 +42,15 @@ def _unavailable(why: str) -> Refusal:
     return refusal("history_unavailable", detail, retry_after_ms=1000)
 
 
-async def failures_of(call: Call, runs: Sequence[Run]) -> list[Failure]:
+async def failures_of(caller: Caller, runs: Sequence[Run]) -> list[Failure]:
     """The last failure of each ended run. Only details have its message. Raises `Refusal`."""
-    now_ms = call.front.gateway.time_ms
+    now_ms = caller.gateway.time_ms
     unread = [int(run.end or 0) for run in runs if run.error]
     noted: dict[int, Failure | None] = {}
     while unread:
-        noted |= (await read(call, partial(HistoryFile.failures, ends=unread, now_ms=now_ms))).value
+        noted |= (
+            await read(caller, partial(HistoryFile.failures, ends=unread, now_ms=now_ms))
+        ).value
         unread = [end for end in unread if end not in noted]
 
     failures = []
@@ -76,57 +78,57 @@ def gaps_of(gaps: Iterable[keeper.Gap], since_ms: int | None, until_ms: int | No
     return overlapping
 
 
-def themes_of(call: Call) -> frozenset[int] | None:
+def themes_of(caller: Caller) -> frozenset[int] | None:
     """The caller's themes for a query; None if they are too many."""
-    themes = call.principal.themes
+    themes = caller.principal.themes
     ranges = [] if themes is None else [range(first, last + 1) for first, last in themes.ranges]
     if themes is None or sum(map(len, ranges)) > _THEMES_MAX:
         return None
     return frozenset(theme for theme_range in ranges for theme in theme_range)
 
 
-def plain_themes(call: Call) -> frozenset[int]:
+def plain_themes(caller: Caller) -> frozenset[int]:
     """The themes without a function whose policy has a `history`."""
-    gateway = call.front.gateway
+    gateway = caller.gateway
     with_history = {theme.theme_id for theme in gateway.state.themes() if theme.policy.history}
     return frozenset(theme for theme in with_history if not gateway.is_declared(theme))
 
 
 async def row_of(
-    call: Call, target: Target, end: int | None = None, within_ms: int | None = None
+    caller: Caller, target: Target, end: int | None = None, within_ms: int | None = None
 ) -> Found[rows.Run | None]:
     """The newest row of a run, or the one with this end. Raises `Refusal`."""
-    gateway = call.front.gateway
+    gateway = caller.gateway
     if isinstance(target, int) and gateway.is_unused_id(target):
         return Found(None, ())
 
     try:
-        async with asyncio.timeout((within_ms or call.timeout_ms) / 1000):
+        async with asyncio.timeout((within_ms or caller.timeout_ms) / 1000):
             if not isinstance(target, int):
-                newest = await _newest(call, *target, end)
+                newest = await _newest(caller, *target, end)
                 if newest.value is None:
                     return Found(None, newest.gaps)
                 target = newest.value.id
                 end = newest.value.end
             run_id = target
             now_ms = gateway.time_ms
-            row = await read(call, lambda file: file.read(run_id, end, now_ms=now_ms))
+            row = await read(caller, lambda file: file.read(run_id, end, now_ms=now_ms))
     except TimeoutError:
         raise _unavailable("the history of this node is too slow") from None
 
     # A run of a function that the caller may not use is treated as missing.
-    if row.value is None or call.principal.may_theme(row.value.summary.theme):
+    if row.value is None or caller.principal.may_theme(row.value.summary.theme):
         return row
     return Found(None, row.gaps)
 
 
 async def _newest(
-    call: Call, theme: int, key: bytes, end: int | None
+    caller: Caller, theme: int, key: bytes, end: int | None
 ) -> Found[rows.Summary | None]:
     before = None if end is None else end + 1
     query = rows.Query(themes=frozenset((theme,)), key=key, before=before, limit=1)
     while True:
-        reading = await search(call, query)
+        reading = await search(caller, query)
         page = reading.value
         if page.runs or page.cursor is None:
             return Found(
@@ -135,38 +137,38 @@ async def _newest(
         query = replace(query, before=page.cursor)
 
 
-async def search(call: Call, query: rows.Query) -> Found[rows.Page]:
+async def search(caller: Caller, query: rows.Query) -> Found[rows.Page]:
     """A page of rows. Raises `Refusal`."""
-    return _only_allowed(call, await read(call, lambda file: file.search(query)))
+    return _only_allowed(caller, await read(caller, lambda file: file.search(query)))
 
 
 async def search_calls(
-    call: Call, query: rows.Query, argument: Argument
+    caller: Caller, query: rows.Query, argument: Argument
 ) -> tuple[Found[rows.Page], list[Unsearched]]:
     """Like `search`, for the runs with an argument. Also says which could not be searched."""
-    gateway = call.front.gateway
+    gateway = caller.gateway
     now_ms = gateway.time_ms
-    reading = await read(call, lambda file: file.search_calls(query, argument, now_ms))
+    reading = await read(caller, lambda file: file.search_calls(query, argument, now_ms))
     page, unread = reading.value
     unsearched = summed(
         Unsearched(str(gateway.theme_label(part.theme)), part.reason, part.count, part.ended_ms)
         for part in unread
-        if call.principal.may_theme(part.theme)
+        if caller.principal.may_theme(part.theme)
     )
-    return _only_allowed(call, Found(page, reading.gaps)), unsearched
+    return _only_allowed(caller, Found(page, reading.gaps)), unsearched
 
 
 async def search_all(
-    call: Call, query: rows.Query, *, of_all_functions: bool = False
+    caller: Caller, query: rows.Query, *, of_all_functions: bool = False
 ) -> Found[rows.Page]:
     """Like `search`, with the rows that only other nodes have."""
     try:
-        reading = await call.front.history_search.search(query)
+        reading = await caller.history_search.search(query)
     except HistoryUnavailableError as error:
         raise _unavailable(str(error)) from error
-    return reading if of_all_functions else _only_allowed(call, reading)
+    return reading if of_all_functions else _only_allowed(caller, reading)
 
 
-def _only_allowed(call: Call, reading: Found[rows.Page]) -> Found[rows.Page]:
-    allowed_runs = [run for run in reading.value.runs if call.principal.may_theme(run.theme)]
+def _only_allowed(caller: Caller, reading: Found[rows.Page]) -> Found[rows.Page]:
+    allowed_runs = [run for run in reading.value.runs if caller.principal.may_theme(run.theme)]
     return Found(replace(reading.value, runs=allowed_runs), reading.gaps)
