@@ -10,6 +10,7 @@ from msgspec import Struct, to_builtins
 from ritornello.functions.backend.routes import Routes, parsed
 from ritornello.functions.execution.context import current, refuse
 from ritornello.runs.answers import EndedPhase, OpenPhase, RunPhase
+from ritornello.system.times import duration_s
 
 
 class RunFilter(TypedDict, total=False):
@@ -105,6 +106,8 @@ def _text(name: str, value: object) -> str:
 
     if not isinstance(value, str):
         raise TypeError(f"{name} must be text, not {type(value).__name__}")
+    if name == "older_than":
+        duration_s(value)  # raises ValueError for `6M`, which can mean months
     return value
 
 
