@@ -40,7 +40,8 @@ has_server() { PATH="$PATH:/usr/sbin" command -v "$1" >/dev/null; }
 # Installs the Debian packages of the programs that are missing, if it can.
 install_programs() {
     local pair packages=()
-    for pair in chromium:chromium glewlwyd:glewlwyd javac:default-jdk-headless npm:npm promtool:prometheus strace:strace systemd-analyze:systemd; do
+    for pair in chromium-headless-shell:chromium-headless-shell glewlwyd:glewlwyd javac:default-jdk-headless npm:npm \
+        promtool:prometheus strace:strace systemd-analyze:systemd; do
         command -v "${pair%:*}" >/dev/null || packages+=("${pair#*:}")
     done
     has_postgres || packages+=(postgresql)

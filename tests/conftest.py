@@ -30,7 +30,7 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     if configured is not None:
         return int(configured)
     cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-    return cores + 1 if config.getoption("--tier") == ["quick"] else 2 * cores
+    return cores + 1 if config.getoption("--tier") == ["quick"] else 2 * cores + 2
 
 
 def pytest_configure() -> None:

@@ -12,6 +12,7 @@ from ritornello.testing.cluster import QUICK
 from ritornello_api.dev import LocalCluster
 from tests.api.http.client import Client, client
 from tests.api.servers import Running, server
+from tests.suite.needs import BROWSERS
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -27,8 +28,8 @@ _FLAGS = (
 
 
 def launch_options() -> dict[str, object]:
-    path = shutil.which("chromium") or shutil.which("google-chrome")
-    assert path, "these tests need Chromium: apt-get install chromium"
+    path = next(filter(None, map(shutil.which, BROWSERS)), None)
+    assert path, "these tests need Chromium: apt-get install chromium-headless-shell"
     return {"executable_path": path, "args": _FLAGS}
 
 

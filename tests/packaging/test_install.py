@@ -24,6 +24,7 @@ def shell(commands: str, directory: Path) -> str:
     environment = {name: value for name, value in os.environ.items() if name not in unset}
     python = Path(sys.base_prefix, "bin")
     environment["PATH"] = f"{python}{os.pathsep}{environment['PATH']}"
+    environment["PIP_COMPILE"] = "0"  # the demo imports a small part of the installed modules
     done = subprocess.run(  # noqa: S603 - our own page
         ["bash", "-ec", commands],  # noqa: S607
         cwd=directory,
@@ -36,6 +37,7 @@ def shell(commands: str, directory: Path) -> str:
     return done.stdout
 
 
+@pytest.mark.first
 @pytest.mark.parametrize("words", WAYS.values(), ids=WAYS.keys())
 def test_the_demo_works_after_the_clone_is_gone(words: str, tmp_path: Path) -> None:
     [block] = [one for one in BLOCKS if words in one]

@@ -36,6 +36,7 @@ _ID = re.compile(r"^[0-9a-f]{10}(?=\t|$)|(?<=\t)[0-9a-f]{10}(?=\t)", re.MULTILIN
 _SETTINGS = """
 [pytest]
 addopts = --import-mode=importlib --tb=short --disable-warnings -p stand_ins -p no:django
+    -p no:schemathesis
 asyncio_mode = auto
 asyncio_default_fixture_loop_scope = function
 pythonpath = .

@@ -216,7 +216,7 @@ def test_verdict(ritornello_sync_client):
 )
 def test_pytest_filters_by_class(tmp_path, options, failed, shown):
     (tmp_path / "test_shop.py").write_text(USERS_TESTS)
-    command = [sys.executable, "-m", "pytest", "--tb=line", *options.split()]
+    command = [sys.executable, "-m", "pytest", "--tb=line", "-pno:schemathesis", *options.split()]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)  # noqa: S603
     assert re.findall(r"FAILED test_shop.py::(\w+)", done.stdout) == failed, done.stdout
     assert set(re.findall(r"(Determinism|NoVerdict)Warning: ", done.stdout)) == shown

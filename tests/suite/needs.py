@@ -19,6 +19,8 @@ from tests.support.releases import RELEASE
 LACKS = "this machine lacks "
 ROOT = Path(__file__).parents[2]
 WAGTAIL = Path(sys.prefix, "wagtail")  # the Makefile installs it there
+# The first needs less than half as much CPU time for each test.
+BROWSERS = ("chromium-headless-shell", "chromium", "google-chrome")
 
 _MOUNT = """
 truncate -s 8M image && mkfs.ext4 -q image && mkdir mounted &&
@@ -67,7 +69,7 @@ _PROGRAMS = (
 # What the machine lacks, and how to tell.
 NEEDS: dict[str, tuple[str, Callable[[], bool]]] = {
     **{one: (one, partial(_has_program, one)) for one in _PROGRAMS},
-    "chromium": ("Chromium", partial(_has_program, "chromium", "google-chrome")),
+    "chromium": ("Chromium", partial(_has_program, *BROWSERS)),
     "history": ("the history of the repository", _has_history),
     "mariadb": ("MariaDB", partial(_has_program, "mariadbd")),
     "namespaces": ("the right to make network namespaces with a tunnel", _has_namespaces),

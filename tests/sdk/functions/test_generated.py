@@ -179,7 +179,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "2: cancelled steps": (
         _around(EventScheduler, "drop", _cancelled_steps_end_at_once),
         oracle.check,
-        34,
+        128,
     ),
     "2: threads": (
         patch.object(TaskActivation, "start_thread", lambda *it: it[2]),
@@ -187,13 +187,13 @@ RULES: dict[str, tuple[Any, Check, int]] = {
         7,
     ),
     "2: rest": (patch.object(WatchedLoop, "rest", _ten_rounds), oracle.check, 21),
-    "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 79),
-    "3: events first": (_around(EventScheduler, "ask", _steps_come_first), oracle.check, 25),
+    "3: write first": (_around(Unwritten, "add", _steps_need_no_write), oracle.check, 305),
+    "3: events first": (_around(EventScheduler, "ask", _steps_come_first), oracle.check, 98),
     "4: deadlines": (_around(Unwritten, "_note_waits", _no_deadlines), oracle.check, 6),
     "5: order": (_around(EventScheduler, "_replay", _records_have_no_order), oracle.check, 4),
     "5: changed code": (patch.object(Journal, "missing", lambda *_: None), _moved_step, 7),
     "6: failure": (patch.object(Branch, "failure", _NO_FAILURE), oracle.check, 0),
-    "6: unread": (patch.object(TaskActivation, "unread", lambda _: None), endings.check, 155),
+    "6: unread": (patch.object(TaskActivation, "unread", lambda _: None), endings.check, 196),
     "7: timeouts": (_around(Unwritten, "add", _timeouts_are_written), oracle.check, 65),
     "8: cancellation": (
         patch.object(EventScheduler, "_mark_for_cancellation", lambda *_: None),
@@ -203,24 +203,24 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "8: other waits": (
         patch.object(EventScheduler, "_to_interrupt", lambda *_: None),
         endings.check,
-        10,
+        12,
     ),
     "8: other tasks": (
         patch.object(EventScheduler, "has_undoing", lambda *_: False),
         endings.check,
-        14,
+        72,
     ),
     "8: cancelled tasks": (
         patch.object(Cancellation, "_cancel", lambda _, __, cancel, msg=None: cancel(msg)),
         endings.check,
-        115,
+        151,
     ),
-    "8: cleanups": (patch.object(operations, "works_for_clean_up", bool), endings.check, 0),
-    "8: children": (_around(Children, "cancel", _ten_rounds), endings.check, 0),
+    "8: cleanups": (patch.object(operations, "works_for_clean_up", bool), endings.check, 5),
+    "8: children": (_around(Children, "cancel", _ten_rounds), endings.check, 5),
     "8: children of cleanups": (
         patch.object(creation, "works_for_clean_up", bool),
         endings.check,
-        0,
+        31,
     ),
     "taken keys": (_around(Cluster, "_new", _cancelled_runs_keep_their_keys), endings.check, 0),
     "9: leaving": (patch.object(suspension, "_is_soon", lambda *_: True), oracle.check, 5),
@@ -229,7 +229,7 @@ RULES: dict[str, tuple[Any, Check, int]] = {
     "absolute times": (patch.object(Timers, "_origin_of", lambda *_: None), oracle.check, 21),
     "changed values": (patch.object(Known, "add_changed", lambda *_: None), changed.check, 231),
     "arguments": (patch.object(steps, "arguments_of", lambda *_: Arguments({})), changed.check, 0),
-    "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 3),
+    "keys": (patch.object(Work, "key", property(_random_key)), changed.check, 8),
 }
 
 
