@@ -1,1 +1,1 @@
-"""The benchmarks work, and report what they measure."""
+"""The benchmarks work, and the hot path stays short. CI runs only the quick tests here."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import FrameType
 
 import pytest
+import uvloop
 
 import ritornello_api
 import ritornello_cluster
@@ -33,7 +34,7 @@ SOURCES = tuple(
 )
 
 
-async def test_an_append_calls_few_functions(tmp_path: Path) -> None:
+async def calls_of_an_append(tmp_path: Path) -> list[str]:
     calls: list[str] = []
 
     def count(frame: FrameType, event: str, _: object) -> None:
@@ -60,5 +61,9 @@ async def test_an_append_calls_few_functions(tmp_path: Path) -> None:
     finally:
         sys.setprofile(None)
         threading.setprofile(None)
-    least = min(found, key=len)  # the one without periodic work
-    assert len(least) <= CALLS_MAX, "\n".join(least)
+    return min(found, key=len)  # the one without periodic work
+
+
+def test_an_append_calls_few_functions(tmp_path: Path) -> None:
+    calls = uvloop.run(calls_of_an_append(tmp_path))  # the server's loop
+    assert len(calls) <= CALLS_MAX, "\n".join(calls)
