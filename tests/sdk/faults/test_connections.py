@@ -73,6 +73,25 @@ async def test_a_node_that_closes_each_connection_is_not_flooded(closing_url: st
         assert 2 <= connection_count(client) < 60
 
 
+async def test_pings_from_a_dead_node_end_in_an_ordinary_disconnection(caplog) -> None:
+    async def operate(request: web.Request) -> web.WebSocketResponse:
+        ws = web.WebSocketResponse(protocols=(frames.SUBPROTOCOL,))
+        await ws.prepare(request)
+        await ws.receive()
+        request.transport.write(b"\x89\x00" * 10_000)  # pings, as a stopped client finds them
+        request.transport.abort()
+        return ws
+
+    async with (
+        web_server(web.get("/v1/operate", operate)) as port,
+        Client(f"127.0.0.1:{port}", options=Options(close_s=0.1)) as client,
+    ):
+        reading = asyncio.create_task(client.get((7, "x"), timeout=600))
+        await until(lambda: client._core._main and connection_count(client) > 3)
+        reading.cancel()
+    assert "internal error" not in caplog.text
+
+
 async def test_a_client_leaves_a_node_that_does_not_renew_leases(
     local: LocalServer, client: Client
 ) -> None:
