@@ -1,5 +1,7 @@
 """A refusal holds on each path to a new job, and comes before any effect."""
 
+import asyncio
+import gc
 import json
 import urllib.error
 import urllib.request
@@ -134,6 +136,79 @@ def test_new_many_fits_its_transactions_to_the_limit(ritornello_server, operatio
         views = [*app.client().list("mail")]
         assert [view.id for view in views] == [job.id for job in jobs]
         assert [app.client().get(job.id).json() for job in jobs] == [[text] for text in texts]
+
+
+@pytest.fixture
+def start_all(ritornello_server, kind):
+    """Starts a job or run of `mail` for each text in a list or dict."""
+    app = ritornello.sync.App(ritornello_server.url)
+    if kind.is_handler:
+        mail = app.handler("mail", payload=str)(lambda _session, _text: None)
+    else:
+        mail = app.function(name="mail")(lambda _text: None)
+
+    async def start(texts, **options):
+        if kind.is_handler:
+            begin = (mail.aio if kind.is_async else mail).new_many
+        else:
+            begin = (mail.aio if kind.is_async else mail).start_many
+            is_keyed = isinstance(texts, dict)
+            texts = dict(zip(texts, zip(texts.values()), strict=True)) if is_keyed else zip(texts)
+        if kind.is_async:
+            return await begin(texts, after="1h", **options)
+        return await asyncio.to_thread(begin, texts, after="1h", **options)
+
+    return start
+
+
+async def ids_in(server):
+    async with server.client() as client:
+        return [view.id async for view in client.list("mail")]
+
+
+@pytest.mark.parametrize(
+    ("limits", "count", "key", "text", "limit"),
+    [
+        ({"chunk_bytes": 2**20}, 300, None, "x" * 2**20, "chunk_bytes"),
+        ({"session_bytes": 10_000}, 300, "k", "x" * 10_000, "session_bytes"),
+        ({"batch_bytes": 100_000}, 300, None, "x" * 100_000, "batch_bytes"),
+        ({"key_bytes": 100}, 300, "é" * 51, "a", "key_bytes"),
+        ({"chunk_bytes": 10_000, "txn_operations": 4}, 20, None, "x" * 10_000, "chunk_bytes"),
+    ],
+    ids=["chunk", "session", "batch", "key", "split page"],
+)
+async def test_a_bulk_start_checks_each_limit_first(
+    ritornello_server, start_all, limits, count, key, text, limit
+):
+    request(ritornello_server, "PATCH", "/v1/cluster/limits", limits)
+    keyed = dict.fromkeys(map(str, range(count)), "a") | {key: text}
+    with pytest.raises(LimitExceeded, match=f"at position {count} has") as caught:
+        await start_all(keyed if key else [*keyed.values()])
+    assert (caught.value.outcome, caught.value.limit) == (Outcome.NOT_APPLIED, limit)
+    assert await ids_in(ritornello_server) == []
+
+
+async def test_a_bulk_start_checks_each_group_first(ritornello_server, start_all):
+    with pytest.raises(ValueError, match="position 300"):
+        await start_all(["a"] * 300 + ["g" * 101], group=lambda text: text)
+    assert await ids_in(ritornello_server) == []
+
+
+async def test_an_invalid_option_of_a_bulk_start_causes_no_warning(start_all, recwarn):
+    with pytest.raises(ValueError, match="priority is 70000"):
+        await start_all(["a"], priority=70_000)
+    gc.collect()
+    assert not [warning for warning in recwarn if "txn" in str(warning.message)]
+
+
+@pytest.mark.parametrize("is_keyed", [False, True])
+@pytest.mark.parametrize("limit", [{"txn_operations": 50}, {"batch_bytes": 65_536}], ids=str)
+async def test_a_bulk_start_splits_refused_pages(ritornello_server, start_all, limit, is_keyed):
+    request(ritornello_server, "PATCH", "/v1/cluster/limits", limit)
+    keyed = dict.fromkeys(map(str, range(150)), "x" * 2_000)
+    jobs = await start_all(keyed if is_keyed else [*keyed.values()], group="ann")
+    assert len(jobs) == 150
+    assert await ids_in(ritornello_server) == [job.id for job in jobs]
 
 
 def test_new_many_never_says_not_applied_after_a_job(ritornello_server):

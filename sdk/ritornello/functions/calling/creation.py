@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from itertools import batched
+from itertools import chain
 from typing import Any, Literal, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
@@ -66,7 +66,9 @@ from ritornello.transport.requests import Request
 _PAGE_RUNS = 127
 _PAGE_BYTES = 1 << 20
 _PAGES_IN_FLIGHT = 16
-_SMALL_BYTES = 4096  # no useful limit is lower, so such a chunk is not worth a request
+# No useful limit is lower, so a chunk or key up to this size is not worth a request for the limits.
+_SMALL_CHUNK_BYTES = 4096
+_SMALL_KEY_BYTES = 64
 _READS_IN_FLIGHT = 4_096
 _LISTED_MAX = 20_000  # more ids are recorded as ranges
 # The pause between two tries of a start whose key a cancelled run has
@@ -364,24 +366,24 @@ class Start:
         pages = list(pages_of(chunks, lambda pair: len(pair[1]), _PAGE_RUNS, _PAGE_BYTES))
         if len(pages) == 1:
             return await self._commit(client, pages[0])
-        await self._check_sizes(client, chunks)
         return await self._commit_concurrently(client, pages)
 
-    async def _check_sizes(self, client: Client, chunks: Page) -> None:
-        """Refuse a chunk that the cluster would refuse only after it has accepted earlier pages."""
-        if all(len(chunk) <= _SMALL_BYTES for _, chunk in chunks):
+    async def _check_sizes(self, client: Client, pages: list[Page]) -> None:
+        """Refuse a job that the cluster would refuse only after it has accepted earlier pages."""
+        sizes = [
+            (len(chunk), len(first.key.encode()) if first.key else 0)
+            for first, chunk in chain.from_iterable(pages)
+        ]
+        if all(chunk <= _SMALL_CHUNK_BYTES and key <= _SMALL_KEY_BYTES for chunk, key in sizes):
             return
+
         limits = (await client._rest(LIMITS, Limits, self.timeout)).limits
-        limit = min("chunk_bytes", "session_bytes", key=limits.__getitem__)
-        for position, (_, chunk) in enumerate(chunks):
-            if len(chunk) > limits[limit]:
-                detail = (
-                    f"the input at position {position} has {len(chunk):,} bytes, and the limit "
-                    f"{limit} is {limits[limit]:,}. Nothing was started"
-                )
-                fields = {"limit": limit, "bound": limits[limit], "value": len(chunk)}
-                fields |= {"detail": detail, "outcome": Outcome.NOT_APPLIED.value}
-                raise LimitExceeded({"code": "limit_exceeded", **fields})
+        chunk_limit = min("chunk_bytes", "session_bytes", "batch_bytes", key=limits.__getitem__)
+        for position, (chunk_bytes, key_bytes) in enumerate(sizes):
+            if chunk_bytes > limits[chunk_limit]:
+                raise _too_large("input", position, chunk_bytes, chunk_limit, limits)
+            if key_bytes > limits["key_bytes"]:
+                raise _too_large("key", position, key_bytes, "key_bytes", limits)
 
     async def _chunks_of(self, firsts: list[First]) -> Page:
         function = self._function
@@ -402,9 +404,11 @@ class Start:
         return client._created(fields, self.idempotency_key, self.timeout)
 
     def _txn_for(self, client: Client, page: Page) -> Txn:
-        txn = client.txn(timeout=self.timeout)
+        # Build first: after an invalid option, the transaction would warn that it is unused.
         trace = self.trace or client._current_trace()
-        txn._add_built(self._fields_for(first, chunk, trace) for first, chunk in page)
+        operations = [self._fields_for(first, chunk, trace) for first, chunk in page]
+        txn = client.txn(timeout=self.timeout)
+        txn._add_built(operations)
         if self._parent:
             txn._link(self._parent, follows=self._link_follows)
         return txn
@@ -419,6 +423,7 @@ class Start:
         return _jobs_in(request, page)
 
     async def _commit_concurrently(self, client: Client, pages: list[Page]) -> list[Created]:
+        await self._check_sizes(client, pages)
         outcomes: list[Created] = []
         sent: deque[_SentPage] = deque()
         try:
@@ -453,11 +458,10 @@ class Start:
         self, client: Client, page: Page, error: RitornelloError, *, is_linked: bool
     ) -> list[Created]:
         """Repeat a page in smaller ones, or without its link. Or else raise the error."""
-        if isinstance(error, LimitExceeded) and error.limit == "txn_operations" and len(page) > 1:
-            jobs_max = max((error.bound or 0) - 1, 1)  # one operation may be the link
-            return await self._commit_concurrently(
-                client, [*map(list, batched(page, jobs_max, strict=False))]
-            )
+        is_too_long = isinstance(error, LimitExceeded) and error.limit == "txn_operations"
+        if len(page) > 1 and (is_too_long or error.code == "too_large"):
+            half = len(page) // 2
+            return await self._commit_concurrently(client, [page[:half], page[half:]])
 
         error = _cause_of(error)
         is_refused = isinstance(error, BadRequest | Forbidden | LimitExceeded | TxnAborted)
@@ -495,6 +499,17 @@ def _partly_applied(*, if_any: bool) -> Iterator[None]:
         if if_any:
             _with_unknown_outcome(error)
         raise
+
+
+def _too_large(
+    part: str, position: int, size_bytes: int, limit: str, limits: Mapping[str, int]
+) -> LimitExceeded:
+    detail = (
+        f"the {part} at position {position} has {size_bytes:,} bytes, and the limit "
+        f"{limit} is {limits[limit]:,}. Nothing was started"
+    )
+    fields = {"limit": limit, "bound": limits[limit], "value": size_bytes, "detail": detail}
+    return LimitExceeded({"code": "limit_exceeded", "outcome": Outcome.NOT_APPLIED.value, **fields})
 
 
 def _just_ended(id: str) -> KeyConflict:
