@@ -19,6 +19,7 @@ from ritornello_cluster import Address, NodeSettings
 from ritornello_state.transitions import Phase
 
 _HTTP = HttpSettings(bind=Address("127.0.0.1", 0), drain_ms=0, leave_min_ms=0)
+_PENDING = (Phase.READY, Phase.STORED, Phase.WAITING)
 _NOWHERE = Path("a server in memory writes nothing")
 
 
@@ -76,7 +77,14 @@ class MemoryServer:
         if any(map(self._server.front.waiters.has_open_offer, themes)):
             return self.now_ms
 
+        # Tests poll this method, so avoid reading all sessions while the counts decide.
         machine = self._gateway.memory.machine
+        records = [*filter(None, map(machine.theme, themes))]
+        if any(theme.can_serve or theme.counts[Phase.ACTIVE] for theme in records):
+            return self.now_ms
+        if not any(theme.counts[phase] for theme in records for phase in _PENDING):
+            return None
+
         never_ms = machine.limits.repeat_after_ms  # sessions that wait for ever have this delay
         due_times_ms: list[int] = []
 
@@ -84,8 +92,6 @@ class MemoryServer:
             if session.theme.theme_id not in themes:
                 continue
             match session.phase:
-                case Phase.ACTIVE:
-                    return self.now_ms
                 case Phase.READY if session.theme.paused or session.theme.overflows:
                     pass
                 case Phase.READY if session.theme.groups.is_behind(

@@ -1,13 +1,17 @@
 """Users' tests can run the functions of an app, with a clock that advances by itself."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
 import ritornello
 import ritornello.sync
 from ritornello.errors import DeadlineExceeded, RunParked
+from ritornello.sessions.calls import Calls
 from ritornello.testing import LocalServer
+from ritornello.testing.running import ClockDriver
+from ritornello_state import StateMachine
 
 pytestmark = pytest.mark.live
 
@@ -148,6 +152,47 @@ async def test_functions_that_wait_for_others_let_time_pass(ritornello_server: L
     async with ritornello_server.run(other):
         runs = [await parent.start() for _ in range(3)]
         assert await asyncio.gather(*(run.result(timeout="2d12h") for run in runs)) == [3] * 3
+
+
+@pytest.mark.parametrize("after", [0, "1h"])
+def test_results_reads_each_job_and_the_state_a_fixed_number_of_times(
+    ritornello_server, monkeypatch, after
+):
+    other = ritornello.sync.App()
+    echo = other.handler("echo", payload=int)(lambda _session, number: number)
+    counts = Counter()
+
+    def count_calls(owner, name):
+        method = getattr(owner, name)
+
+        def counted(*args, **kwargs):
+            counts[name] += 1
+            return method(*args, **kwargs)
+
+        monkeypatch.setattr(owner, name, counted)
+
+    with ritornello_server.run(other) as running:
+        jobs = echo.new_many(range(100), after=after)
+        running.advance(0)
+        count_calls(Calls, "get")
+        count_calls(ClockDriver, "settle")
+        count_calls(StateMachine, "sessions")
+        assert other.results(jobs) == [*range(100)]
+        assert counts == Counter(get=200 if after else 100, settle=1, sessions=2 if after else 0)
+
+
+async def test_results_has_a_result_that_expires_while_it_waits(ritornello_server):
+    other = ritornello.App()
+
+    @other.function(keep="1h")
+    async def wait(days: int) -> int:
+        await other.sleep(days * 86_400)
+        return days
+
+    async with ritornello_server.run(other):
+        assert await other.results(await wait.start_many([(3,), (1,), (2,)])) == [3, 1, 2]
+        runs = await wait.start_many([(3,), (1,), (2,)])
+        assert [await run.result() async for run in other.as_completed(runs)] == [1, 2, 3]
 
 
 async def test_a_run_that_cannot_end_is_reported(ritornello_server: LocalServer) -> None:

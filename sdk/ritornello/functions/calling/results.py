@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
+from itertools import batched
 from math import inf
 from typing import Any, Generic, TypeVar
 from zlib import crc32
@@ -72,10 +73,13 @@ class Ends(Generic[R]):
         task = current.get()
         if task is not None:
             run = await self._next_in_function(task)
-        elif self._test_environment is not None:
-            run = await self._next_in_test(self._test_environment)
         else:
-            run = await self._next()
+            if self._test_environment is None:
+                await self._wait()
+            elif not self._ended:
+                await self._wait_in_test(self._test_environment)
+            run, self.last_result = self._ended.popleft()
+
         del self._runs[run]
         self._by_id[run.id].remove(run)
         return run
@@ -107,7 +111,7 @@ class Ends(Generic[R]):
             task.activation.stop(Diverged(difference))
         return matches[0]
 
-    async def _next(self) -> R:
+    async def _wait(self) -> None:
         while not self._ended:
             self._answered = Future()
             self._ask()
@@ -117,8 +121,6 @@ class Ends(Generic[R]):
                 await self._accesses[0].client._bridge.wait(self._answered)
             while self._answers:
                 self._process_answer(*self._answers.popleft())
-        run, self.last_result = self._ended.popleft()
-        return run
 
     def _ask(self) -> None:
         """Query as many runs as possible; after the timeout, only those that were never queried."""
@@ -151,18 +153,18 @@ class Ends(Generic[R]):
         else:
             self._unasked.append(run)
 
-    async def _next_in_test(self, test_environment: VirtualTimeTest) -> R:
+    async def _wait_in_test(self, test_environment: VirtualTimeTest) -> None:
+        """Advance the clock until a run has ended, and queue all runs that have."""
 
-        async def find() -> R | None:
-            for run in self._runs:
-                if (await state_of([run]))[0].phase != "open":
-                    return run
-            return None
+        async def find() -> int | None:
+            for page in batched(self._runs, _ASKED_MAX, strict=False):
+                for run, state in zip(page, await state_of(page), strict=True):
+                    if state.phase != "open":
+                        self._ended.append((run, state if state.phase == "done" else None))
+            return len(self._ended) or None
 
-        ended_run = await advance_until(test_environment, find, self._end_ms)
-        if ended_run is None:
+        if await advance_until(test_environment, find, self._end_ms) is None:
             raise self._timeout_error()
-        return ended_run
 
     def _timeout_error(self) -> DeadlineExceeded:
         return DeadlineExceeded(f"{len(self._runs)} runs did not end before the timeout")
