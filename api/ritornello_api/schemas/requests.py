@@ -95,8 +95,10 @@ Handled = Annotated[
 ]
 Received = Annotated[
     list[WholeNumber],
-    # As many as the highest `session_chunks` allows.
-    Meta(max_length=1_000_000, description="The numbers of the messages that you have received."),
+    Meta(
+        max_length=ARRAY_LENGTH_MAX,
+        description="The numbers of the messages that you have received.",
+    ),
 ]
 MessageName = Annotated[str, Meta(min_length=1, max_length=4096)]
 Group = Annotated[str, Meta(min_length=1, max_length=NAME_CHARS_MAX)]
@@ -314,7 +316,8 @@ class Replace(_Writing, tag="replace", kw_only=True):
     """Replace all chunks with one."""
 
     becomes: ClassVar[type[Operation]] = op.Replace
-    taken: Annotated[list[WholeNumber], Meta(max_length=65_536)] | None = None  # messages to forget
+    # The messages to forget.
+    taken: Annotated[list[WholeNumber], Meta(max_length=ARRAY_LENGTH_MAX)] | None = None
 
     def fields_on(self, target: Target, _consumer: bytes | None) -> Fields:
         fields = super().fields_on(target, _consumer)
