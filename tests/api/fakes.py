@@ -10,11 +10,13 @@ cluster.loop.advance(1.5)     # moves timers, and the cluster's clock with them
 
 import heapq
 import itertools
+import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ritornello_api.node.affinity import WorkerAffinity
 from ritornello_api.node.gateway import Gateway
+from ritornello_api.node.turns import Turns
 from ritornello_api.operators.error_budget import ErrorBudget
 from ritornello_cluster.double_queue import Callback
 from ritornello_cluster.failures import TimedOut
@@ -91,6 +93,8 @@ class FakeGateway(Gateway):
         # They are committed later, and the callback `late` gets the result.
         self.sent: list[tuple[bytes, Callback | None]] = []
         self.refusal: Failure | None = None  # if set, every operation fails with it
+        self.turns = Turns()
+        self.turns.end_s = math.inf  # no work waits for a later turn
         self.watchers = []
         self.relay_watchers = []
         self.stays = WorkerAffinity()

@@ -102,6 +102,14 @@ class Running:
         return await self.task
 
 
+def use_clock(node: Running, clock: Callable[[], float]) -> None:
+    """Let a count stand for the time in the turns of new connections, so that load is no matter."""
+    turns = node.front.gateway.turns
+    start_s = max(turns.clock(), turns.cpu_clock())
+    turns.clock = lambda: start_s + clock()
+    turns.cpu_clock = turns.clock
+
+
 def one_node(
     directory: Path,
     *,

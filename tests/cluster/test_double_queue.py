@@ -531,3 +531,49 @@ def test_operations_of_a_caller_that_has_left_do_not_time_out() -> None:
     bench.queue.pump()
     bench.apply(bench.sent[-1][0])
     assert not isinstance(answers[0], Failure)
+
+
+@pytest.mark.parametrize("count", [1500, 15_000])
+@pytest.mark.parametrize("code", ["no_leader", "timed_out", "skipped"])
+def test_operations_fail_page_by_page(bench: Bench, code: str, count: int) -> None:
+    codes: list[str] = []
+    first = bench.queue.submit(encode(Append(99, None, b"x")), bool, 10.0)
+    bench.run()
+    bench.apply(bench.sent[0][0])
+    behind = (first,) if code == "skipped" else ()
+    bench.has_leader = False
+    bench.queue.restart()
+    for _ in range(count):
+        bench.queue.submit(encode(New(1)), lambda one: codes.append(one.code), 1.0, behind=behind)
+
+    if code == "no_leader":
+        bench.queue.suspend("nobody leads")
+    elif code == "timed_out":
+        bench.expire_after(2.0)
+    else:
+        bench.has_leader = True
+        bench.queue.pump()
+    assert len(codes) == 1024
+    bench.run()
+    assert codes == [code] * count
+    assert bench.queue.is_empty
+
+
+def test_slow_reads_are_answered_over_several_turns(bench: Bench, monkeypatch) -> None:
+    answers: list[Result] = []
+    for _ in range(100):
+        bench.queue.read(answers.append, 10.0)
+    bench.run()
+    monkeypatch.setattr(bench.host, "time", lambda: len(answers) * 0.003)
+    ((batch, _, _),) = bench.sent
+    bench.queue.applied(batch, bench.machine.apply(2, batch.command))
+    assert (len(answers), bench.queue.is_empty) == (4, False)
+    bench.run()
+    assert (answers, bench.queue.is_empty) == ([2] * 100, True)
+
+
+def test_the_operations_of_a_transaction_fill_the_intake() -> None:
+    bench = Bench(QueueSettings(intake_operations=100))
+    bench.queue.submit(encode(New(1)), bool, 10.0, weight=100)
+    bench.submit(1)
+    assert isinstance(bench.answers[1], Overloaded)

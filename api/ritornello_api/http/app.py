@@ -49,6 +49,7 @@ _log = logging.getLogger(__name__)
 # Status in metrics and traces if the client left before the response, as in nginx.
 _CLIENT_LEFT = 499
 _LOADING = "the node has just started and is loading its state; see /readyz for its progress"
+_PROBES = frozenset(("/livez", "/readyz"))
 _REQUEST_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 
@@ -67,6 +68,7 @@ class Http:
 
     def __init__(self, front: FrontEnd, routes: Sequence[Route]) -> None:
         self._front = front
+        self._turns = front.gateway.turns
         self._server: Server | None = None
         self._in_progress = 0  # number of current requests to routes that require a scope
         self._last_request_s = float("-inf")  # when the latest of these requests began
@@ -126,6 +128,11 @@ class Http:
         binding = logs.request_id.set(request_id)
         try:
             protocol.begin(request)
+            # A supervisor must not kill a node for being busy, so a single probe does not wait.
+            is_probe = request.raw_path in _PROBES and not protocol.has_queued_requests
+            if not is_probe and self._turns.is_spent():
+                await self._turns.wait()
+
             self._origins.check(headers)
             methods, parameters, query = self._find(request)
             route = methods.get("GET" if request.method == "HEAD" else request.method)

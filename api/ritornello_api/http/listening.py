@@ -6,6 +6,7 @@ connection only after the handshake, so this module accepts connections itself.
 """
 
 import asyncio
+import itertools
 import logging
 import socket
 import ssl
@@ -20,6 +21,7 @@ from ritornello_cluster.network.settings import Bind
 HANDSHAKE_S = 10.0
 CLOSE_S = 1.0
 _BACKLOG = 1024
+_ACCEPTS_PER_TURN = 32  # each can be followed by a TLS handshake of a millisecond
 _LAST_HANDSHAKES_S = 0.1  # maximum time for handshakes in progress when the listener stops
 _PAUSE_S = 0.5  # delay after accept has failed, for example because of too many open files
 
@@ -92,7 +94,9 @@ class HttpListener:
 
     async def _accept(self, listening: socket.socket) -> None:
         problem = ""
-        while True:
+        for attempt in itertools.count(1):
+            if not attempt % _ACCEPTS_PER_TURN:
+                await asyncio.sleep(0)
             await self._server.make_room()
             try:
                 # `loop.sock_accept` would lose a connection if it is cancelled at the same moment.

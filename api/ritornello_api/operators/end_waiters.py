@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 
 from msgspec import UNSET
 
@@ -96,12 +97,13 @@ class EndWaiters:
 
     def _answer_now(self, ending: EndWaiter) -> None:
         """Answer with the current data of the session."""
-        answer = partial(self._answer, ending)
-        self._gateway.session(ending.session_id, answer, is_stale=True, part=ending.part)
+        if not ending.is_over:
+            self._answer(ending, self._gateway.view(ending.session_id, ending.part))
 
     def _answer(self, ending: EndWaiter, result: SessionView | Failure | None) -> None:
-        self.leave(ending)
-        ending.callback(ending, result)
+        if not ending.is_over:
+            self.leave(ending)
+            ending.callback(ending, result)
 
     def leave(self, ending: EndWaiter) -> None:
         """Stop waiting; `callback` is not called."""
@@ -121,18 +123,13 @@ class EndWaiters:
         self._answer_all()
 
     def _answer_all(self) -> None:
-        for session_id in list(self._waiting):
-            self._answer_for_session(session_id)
+        endings = chain.from_iterable(self._waiting.values())
+        self._gateway.turns.for_each(self._answer_now, endings)
 
-    def _answer_for_session(self, session_id: int) -> None:
-        for ending in list(self._waiting.get(session_id, ())):
+    def _answer_if_published(self, ending: EndWaiter) -> None:
+        name = None if ending.part is None else ending.part.value
+        if name is not None and self._gateway.state.value(ending.session_id, name) is not None:
             self._answer_now(ending)
-
-    def _answer_published(self, session_id: int) -> None:
-        for ending in list(self._waiting.get(session_id, ())):
-            name = None if ending.part is None else ending.part.value
-            if name is not None and self._gateway.state.value(session_id, name) is not None:
-                self._answer_now(ending)
 
     # Events of the node
 
@@ -144,13 +141,16 @@ class EndWaiters:
                     continue
                 # A session that finishes with `keep` 0 is gone at once, together with its result.
                 # The events look the same if this batch has removed or replaced a kept result.
+                answer: Callable[[EndWaiter], None]
                 if kind is EventKind.DONE and not self._gateway.session_id(session_id):
-                    for ending in list(waiting[session_id]):
-                        self._answer(ending, ResultNotKept())
+                    answer = partial(self._answer, result=ResultNotKept())
                 elif kind in _ENDS:
-                    self._answer_for_session(session_id)
+                    answer = self._answer_now
                 elif kind is EventKind.PUBLISHED:
-                    self._answer_published(session_id)
+                    answer = self._answer_if_published
+                else:
+                    continue
+                self._gateway.turns.for_each(answer, waiting[session_id])
 
     def on_installed(self) -> None:
         """Answer all requests: their sessions may have ended in events before the snapshot."""

@@ -43,6 +43,7 @@ _EARLY_PAUSE_S: Final = 1.0
 _CHECKED_THEMES = 4096  # themes that are checked in one turn of the loop
 PLACES_MAX = 262_144  # places in the queues of all themes; a waiter takes one for each theme
 CONSUMER_PLACES_MAX = PLACES_MAX // 8  # places of one consumer, to leave room for others
+_ASKING_MAX: Final = 512  # Acquires in flight for one theme; their results send the next ones
 _RETRY_AFTER_MS: Final = 1000
 
 ResultCallback = Callable[["Waiter", list[SessionView] | Failure], object]
@@ -103,6 +104,7 @@ class _ThemeQueue:
     """The waiters of one theme."""
 
     idle: OrderedDict[Waiter, None]  # waiters without an Acquire in flight
+    asking: int = 0  # number of Acquires in flight
     asked: int = 0  # number of sessions that the Acquires in flight ask for
     early_from_s: float = 0.0  # no early Acquires before this time
 
@@ -335,6 +337,7 @@ class Waiters:
         for theme in waiter.themes:
             queue = self._queues[theme]
             del queue.idle[waiter]
+            queue.asking += 1
             queue.asked += waiter.count
 
         # If one Acquire cannot name all themes, it names the ready ones whose turn is next.
@@ -362,6 +365,7 @@ class Waiters:
                 queue = self._queues[theme]
                 queue.idle[waiter] = None
                 queue.idle.move_to_end(waiter, last=False)
+                queue.asking -= 1
                 queue.asked -= waiter.count
 
             if early_queue is not None and not acquired:
@@ -383,7 +387,8 @@ class Waiters:
             elif cause in self.hand_backs.offers:
                 self._loop.call_soon(self._take_offers, cause)
 
-        submitted = self._gateway.acquire(encoded, on_result, timeout_ms=HOUR_MS)
+        weight = self._gateway.acquire_weight(themes, waiter.count)
+        submitted = self._gateway.acquire(encoded, on_result, timeout_ms=HOUR_MS, weight=weight)
         if waiter.asks and offer is None and waiter.with_messages and is_complete:
             waiter.submitted = submitted
 
@@ -441,7 +446,7 @@ class Waiters:
         # Choose the oldest waiters before sending, because `_acquire` changes `idle`.
         chosen: list[Waiter] = []
         for waiter in queue.idle:
-            if unclaimed_count <= 0:
+            if unclaimed_count <= 0 or queue.asking + len(chosen) >= _ASKING_MAX:
                 break
             unclaimed_count -= waiter.count
             chosen.append(waiter)

@@ -196,8 +196,7 @@ class LiveOutput:
             raise Refusal(of_failure(Overloaded(_RETRY_AFTER_MS)))
 
     def _look_at(self, session_id: int) -> None:
-        for reader in list(self._waiting.get(session_id, ())):
-            self._look(reader)
+        self._gateway.turns.for_each(self._look, self._waiting.get(session_id, ()))
 
     def _look(self, reader: Reader) -> None:
         """Answer a reader if there is output for it, or if there will be none."""

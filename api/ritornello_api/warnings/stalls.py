@@ -35,6 +35,7 @@ _UNTRIED_MS = 10 * MINUTE_MS  # longer than a supervisor's backoff between resta
 _CHECK_MS = 10 * SECOND_MS  # time between two checks, while no theme is stalled
 _WARM_UP_MS = 30 * SECOND_MS  # after a node's start, so that workers can reconnect
 _HELD_MAX = 200  # sessions to read per consumer, the longest held first
+_THEME_HELD_MAX = 2000  # held sessions to read per theme, which takes one turn
 _SAMPLE = 20  # sessions to read per theme: with a setback, parked, and oldest
 _TURN = 50  # consumers or themes to read before other tasks may run
 
@@ -97,12 +98,12 @@ class Stalls:
         held = await self._held_ids()
         stalls: list[tuple[int, Stall]] = []
         for number, theme in enumerate(list(state.themes()), 1):
-            sessions = self._sample(theme, held.get(theme.theme_id, []))
+            sessions = self._sample(theme, held.get(theme.theme_id, [])[:_THEME_HELD_MAX])
             self._note_progress(theme, sessions, now_ms)
             stall = self._stall_of(theme, sessions, now_ms)
             if stall is not None:
                 stalls.append((theme.theme_id, stall))
-            if not number % _TURN:
+            if not number % _TURN or len(sessions) > _HELD_MAX:
                 await asyncio.sleep(0)
 
         times = self._advanced_ms, self._paused_ms

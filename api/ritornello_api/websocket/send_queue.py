@@ -22,6 +22,7 @@ from typing import Any
 from aiohttp import web
 from msgspec import UNSET
 
+from ritornello_api.node.turns import Turns
 from ritornello_api.schemas.responses import (
     LinkedAnswer,
     OutputAnswer,
@@ -46,6 +47,7 @@ _BUFFER_BYTES_MAX = 256 * 1024  # size of the transport's buffer above which mes
 # Maximum total size of sessions that share a frame. A batch handler takes what arrives together.
 _TOGETHER_BYTES = _BUFFER_BYTES_MAX
 _COPIED_BYTES_MAX = 64 * 1024  # a larger frame is not copied to join it with its head
+_QUICK_BYTES = 16 * 1024  # sessions up to this size cost less to send than to wait for a turn
 _OUTPUT_BYTES = 32 * 1024  # the size assumed for any page of live output
 # Opcodes of frames (RFC 6455, 11.8).
 _TEXT = 1
@@ -69,6 +71,7 @@ class SendQueue:
         socket: web.WebSocketResponse,
         codec: Codec,
         meters: WebSocketMeters,
+        turns: Turns,
         *,
         frame_bytes: int,
         timeout_s: float,
@@ -84,6 +87,7 @@ class SendQueue:
         self._socket = socket
         self._codec = codec
         self._metrics = meters
+        self._turns = turns
         self._frame_bytes = frame_bytes
         self._timeout_s = timeout_s
         self._on_answers_gone = on_answers_gone
@@ -237,6 +241,10 @@ class SendQueue:
             return
         if self._socket.closed or self._transport.is_closing():
             self.drop()
+            return
+        if self.session_bytes > _QUICK_BYTES and self._turns.is_spent():
+            self._is_flush_scheduled = True
+            self._turns.for_each(SendQueue.flush, [self])
             return
         if self.session_bytes > _TOGETHER_BYTES:
             self._send_in_parts()

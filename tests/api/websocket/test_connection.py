@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from aiohttp import ClientSession, WSServerHandshakeError, web
 
+from ritornello_api.node.turns import TURN_S
 from ritornello_api.websocket.connection import Connection
 from ritornello_api.websocket.frames import FRAME_REQUESTS_MAX, JSON, MSGPACK
 from ritornello_api.websocket.send_queue import SendQueue
@@ -20,7 +21,7 @@ from ritornello_api.websocket.service import Service
 from ritornello_state import Phase, Session
 from ritornello_state.operations import SetLimits, SetPolicy
 from tests.api.held_back import HeldBack
-from tests.api.servers import HTTP, Running, cluster_of_three, server
+from tests.api.servers import HTTP, Running, cluster_of_three, server, use_clock
 from tests.api.websocket.clients import Client, connect, do
 from tests.support.waiting import until
 
@@ -663,6 +664,7 @@ async def test_a_flood_of_empty_frames_does_not_block_the_loop(
 
     monkeypatch.setattr(web.WebSocketResponse, "receive", counted)
     async with server(tmp_path) as node:
+        use_clock(node, lambda: taken * TURN_S / 250)
         raw = await Raw.connect(node)
         measuring = asyncio.ensure_future(measure())
         for _ in range(20):

@@ -94,7 +94,8 @@ async def acquire(call: Call) -> web.Response:
     if wait_ms:
         views = await _wait(call, request, wait_ms)
     else:
-        views = await _acquire(call, request.encoded(call.consumer))
+        weight = call.front.gateway.acquire_weight(request.themes, request.count)
+        views = await _acquire(call, request.encoded(call.consumer), weight=weight)
     if not views:
         return web.Response(status=204)
 
@@ -122,7 +123,7 @@ async def take(call: Call) -> web.Response:
 
 
 async def _acquire(
-    call: Call, encoded: bytes, take: requests.Take | None = None
+    call: Call, encoded: bytes, take: requests.Take | None = None, *, weight: int = 1
 ) -> list[SessionView]:
     call.request.need_client()
     if call.media == bodies.BYTES:
@@ -132,7 +133,9 @@ async def _acquire(
         if take is not None:
             callback = call.front.audit.watch(call, take, callback, call.target)
         gateway = call.front.gateway
-        gateway.acquire(encoded, callback, timeout_ms=call.timeout_ms, late=call.give_back)
+        gateway.acquire(
+            encoded, callback, timeout_ms=call.timeout_ms, weight=weight, late=call.give_back
+        )
 
     return checked(await call.wait_for(begin, call.give_back))
 
