@@ -227,7 +227,9 @@ async def disconnects(flood: Flood) -> None:
     await flood.ask(sockets, [{"op": "new", "theme": 1}] * 50)
     flood.begin()
     await asyncio.gather(*(socket.close() for socket in sockets))
-    await flood.call("POST", "/v1/themes/1/pause")  # waits behind their sessions
+    while not flood.outcomes["ok"]:  # this write waits behind the release of their sessions
+        await flood.call("POST", "/v1/themes/1/pause")
+        await asyncio.sleep(0.2)
 
 
 # The number of nodes for each input. Each docstring is the input's title in the report.

@@ -83,6 +83,15 @@ def test_ritornello_completes_each_kind_of_load_of_workers(tmp_path: Path) -> No
     assert len(re.findall(r"\| Ritornello \| [\d,.]+(/s| ms) ", done.stdout)) == len(kinds)
 
 
+@pytest.mark.long
+def test_each_input_of_pauses_completes() -> None:
+    command = [sys.executable, "-m", "benchmarks.pauses", "--scale=0.01"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # noqa: S603
+    assert done.returncode in {0, MISSED_STATUS}, done.stderr
+    (table,) = read_tables(done.stdout)
+    assert {"burst", "in_order"} <= {row["Name"] for row in table}
+
+
 @pytest.mark.needs("postgres")
 async def test_a_standby_that_leaves_the_quorum_fails_the_benchmark() -> None:
     async with AsyncExitStack() as stack:
