@@ -10,6 +10,7 @@ from benchmarks.programs import SystemFailed
 from ritornello_cluster.replica import NEW_TICK_PAGE
 from ritornello_state import Failure, Limits, Operation, StateMachine, encode, encode_batch
 from ritornello_state import operations as op
+from ritornello_state.errors import Overloaded
 from ritornello_state.limits import ERASED_MAX, MINUTE_MS, REMOVED_MAX
 
 _THEME = 1
@@ -37,16 +38,19 @@ class Log:
         pages = batched(operations, _PAGE, strict=False)
         return [result for page in pages for result in self._apply(page)]
 
-    def measure(self, operation: Operation) -> None:
-        """Measure one entry, and then Ticks for as long as work is due."""
+    def measure(self, operation: Operation) -> Any:  # noqa: ANN401 - any result
+        """Measure one entry, and then Ticks for as long as work is due. Returns its result."""
         gc.freeze()  # as a node does after each checkpoint
-        while True:
-            self._apply([operation])
-            self.longest_s = max(self.longest_s, self._last_s)
-            self.entry_count += 1
-            if not self._machine.is_behind_time:
-                return
-            operation = op.Tick(self._machine.now_ms + 1)
+        result = self._measure_entry(operation)
+        while self._machine.is_behind_time:
+            self._measure_entry(op.Tick(self._machine.now_ms + 1))
+        return result
+
+    def _measure_entry(self, operation: Operation) -> Any:  # noqa: ANN401 - any result
+        (result,) = self._apply([operation])
+        self.longest_s = max(self.longest_s, self._last_s)
+        self.entry_count += 1
+        return result
 
     def _apply(self, operations: Sequence[Operation]) -> Sequence[Any]:
         index = self._machine.applied_index + 1
@@ -151,14 +155,19 @@ def remove_with_start(log: Log) -> None:
 def remove_many(log: Log) -> None:
     """1,024 sessions with 100 messages each are removed together."""
     created = _create_with_messages(log, log.scaled(REMOVED_MAX), 100)
-    session_ids = tuple(session.session_id for session in created)
-    log.measure(op.RemoveMany(session_ids, tuple(session.epoch for session in created)))
+    while created:
+        session_ids = tuple(session.session_id for session in created)
+        done = log.measure(op.RemoveMany(session_ids, tuple(session.epoch for session in created)))
+        outcomes = zip(created, done.results, strict=True)
+        created = [session for session, result in outcomes if isinstance(result, Overloaded)]
 
 
 def erase(log: Log) -> None:
     """1,000 sessions with 100 messages each are erased together."""
     created = _create_with_messages(log, log.scaled(ERASED_MAX), 100)
-    log.measure(op.Erase(tuple(session.session_id for session in created), MINUTE_MS))
+    session_ids = tuple(session.session_id for session in created)
+    while left_count := log.measure(op.Erase(session_ids, MINUTE_MS)):
+        session_ids = session_ids[-left_count:]
 
 
 # Each docstring is the input's title in the report.

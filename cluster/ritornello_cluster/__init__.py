@@ -28,7 +28,6 @@ from ritornello_cluster.failures import (
     MisalignedError,
     NoLeader,
     OperationError,
-    Overloaded,
     RemovedError,
     SettingsError,
     Stopping,
@@ -39,6 +38,7 @@ from ritornello_cluster.network.settings import Address, Security, TlsFiles
 from ritornello_cluster.node import Listener, Node
 from ritornello_cluster.reports import MemberStatus, Status
 from ritornello_cluster.settings import NodeSettings
+from ritornello_state.errors import Overloaded
 
 __all__ = [
     "Address",

@@ -5,7 +5,6 @@ failure:
 
     Failure
     ├── ... of the state machine, see ritornello_state.errors
-    ├── Overloaded      overloaded       not_applied             retryable
     ├── TimedOut        timed_out        not_applied or unknown  retryable
     ├── NoLeader        no_leader        not_applied             retryable, at another node
     ├── Stopping        stopping         not_applied or unknown  retryable, at another node
@@ -19,18 +18,6 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from ritornello_state import Failure, Outcome
-
-
-@dataclass(frozen=True, slots=True)
-class Overloaded(Failure):
-    """Too many operations wait in this node. Try again after `retry_after_ms`."""
-
-    code: ClassVar[str] = "overloaded"
-    retryable: ClassVar[bool] = True
-    retry_after_ms: int
-
-    def __str__(self) -> str:
-        return f"too many operations are pending; try again in {self.retry_after_ms} ms"
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,6 +64,8 @@ INBOX_BYTES: Final = 200  # per session that has had messages
 START_OVERHEAD_BYTES: Final = 300
 STARTS_CHUNKS: Final = 4  # the starts of one session may have this many times `chunk_bytes`
 SUPERSEDED_BYTES: Final = 400  # per result that has lost its key to a `start`
+BUNDLE_OVERHEAD_BYTES: Final = 300
+PACE_BYTES: Final = 400
 LINK_BYTES: Final = 500
 PARENT_BYTES: Final = 200  # per session that has made links
 FUNCTION_BYTES: Final = 500 + REMOVED_CALL_BYTES_MAX
@@ -78,6 +80,11 @@ SHORTENED_MAX: Final = 1000  # results in one ShortenKeep, for the same reason a
 # A RemoveMany with this many sessions, and bytes of results, fits into the smallest batch.
 REMOVED_MAX: Final = 1024
 MERGED_RESULTS_BYTES: Final = 24_000
+
+# The work of one log entry: see `Tables.page_left` and `Lifecycle.find`.
+MESSAGES_PER_RECORD: Final = 8  # passing over so many messages takes as long as one item of a page
+BUNDLE_MESSAGES: Final = 64
+OVERLOAD_PAUSE_MS: Final = 20  # about the time until the next entry
 
 SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
 
@@ -228,8 +235,9 @@ class Limits:
         4096,
         1,
         65_536,
-        """Sessions that become ready, leases that are checked, and idempotency keys and links that
-        are dropped in one Tick. The next Tick continues with the rest. A new cluster sets 1024.""",
+        """The size of a page, which bounds each kind of work in one log entry, such as sessions
+        that become ready, or messages that are parked. The next Tick continues with the rest. A new
+        cluster sets 1024.""",
     )
     state_bytes: int = bounded(
         4 * GIB,

@@ -23,7 +23,7 @@ class ParkedMessage(NamedTuple):
     name: str
     data: bytes
     sent_ms: int
-    start: bytes | None  # None if the previous message has the same `start`
+    start: bytes | None
 
 
 class Discarded(NamedTuple):
@@ -44,6 +44,15 @@ def former_key(session_id: int) -> bytes:
 
 def encode(message: ParkedMessage) -> bytes:
     return msgpack.packb(tuple(message))
+
+
+def bundle(encoded_messages: list[bytes]) -> bytes:
+    return msgpack.packb(encoded_messages)
+
+
+def unbundle(data: bytes) -> list[bytes]:
+    encoded_messages: list[bytes] = msgpack.unpackb(data)
+    return encoded_messages
 
 
 def decode(data: bytes) -> ParkedMessage | None:

@@ -6,7 +6,8 @@ its theme and its consumer, and these know sessions only by id.
 `tables` has the indexes of the records, `layout` their format in checkpoints.
 """
 
-from typing import ClassVar, Final, NamedTuple
+from collections.abc import Iterator
+from typing import Any, ClassVar, Final, NamedTuple
 
 from ritornello_state.containers.blocks import Blocks
 from ritornello_state.containers.group_queues import GroupQueues
@@ -15,6 +16,7 @@ from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.containers.sharded_dict import ShardedDict
 from ritornello_state.errors import Failure
 from ritornello_state.limits import (
+    BUNDLE_OVERHEAD_BYTES,
     CHUNK_OVERHEAD_BYTES,
     DECLARATION_OVERHEAD_BYTES,
     DECLARED_BYTES,
@@ -23,6 +25,7 @@ from ritornello_state.limits import (
     INBOX_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     NOTICE_BYTES,
+    PACE_BYTES,
     RECEIPT_OVERHEAD_BYTES,
     SESSION_OVERHEAD_BYTES,
     START_OVERHEAD_BYTES,
@@ -60,8 +63,11 @@ TURN: Final = 18
 INBOX: Final = 19
 START: Final = 20
 SUPERSEDED: Final = 21
-PACE: Final = 22
-CHECK: Final = 23
+OLD_PACE: Final = 22
+PACE: Final = 23
+REINDEXING: Final = 24
+BUNDLE: Final = 25
+CHECK: Final = 26
 
 NEVER: Final = -1
 FOLLOWS: Final = 2  # the stored `is_own` of a link with `follows`
@@ -140,6 +146,7 @@ class Theme(Record):
         "paused",
         "policy",
         "ready",
+        "reindexing",
         "served",
         "size_bytes",
         "started_us",
@@ -156,6 +163,7 @@ class Theme(Record):
         self.defaults: Defaults | None = None  # already applied to `policy`
         self.paused = False
         self.overflows = False  # no deliveries until the state has capacity: see `capacity`
+        self.reindexing: Reindexing | None = None  # no deliveries until it is done
 
         # The value of `Tables.turn` when this theme last handed out a session. Acquire prefers the
         # theme with the lowest value. A new theme starts with the current turn. Otherwise, a theme
@@ -173,7 +181,7 @@ class Theme(Record):
         self.keys: ShardedDict[bytes, int] = ShardedDict()  # key -> id, except for packed results
         # priority << 128 | due_ms << 64 | id; at most the first session of each group
         self.ready = OrderedInts()
-        self.groups = GroupQueues(self.ready, 0)
+        self.groups = GroupQueues(self.ready)
         # time of parking << 64 | id. A parked schedule is left out, because it must not expire
         # unnoticed.
         self.parked = OrderedInts()
@@ -213,7 +221,7 @@ class Theme(Record):
     def can_serve(self) -> bool:
         """Whether Acquire can hand out one of the theme's sessions now."""
         is_free = not self.paused and not self.overflows and not self.throttled_until_ms
-        return is_free and len(self.ready) > 0 and self.has_room
+        return is_free and self.reindexing is None and len(self.ready) > 0 and self.has_room
 
     @property
     def next_id(self) -> int:
@@ -285,6 +293,8 @@ class Theme(Record):
     @property
     def is_idle(self) -> bool:
         """Whether the theme has no sessions, no pause and no defaults. Its policy may matter."""
+        if self.groups.paces.size or self.reindexing is not None:
+            return False
         return not self.paused and not self.population and self.defaults is None
 
 
@@ -723,23 +733,73 @@ class Turn(Record):
 class Pace(Record):
     """Like `Theme.started_us`, for a group with a rate limit. A new start is a new record.
 
-    It stays until that time, also if the group has no sessions, and no longer.
+    It stays until a Tick drops it after that time, also if the group has no sessions.
     """
 
-    __slots__ = ("name", "started_us", "theme_id", "throttled_until_ms")
+    __slots__ = ("group_hash", "name", "per_minute", "started_us", "theme_id", "throttled_until_ms")
     kind = PACE
+    size_bytes: ClassVar[int] = PACE_BYTES
 
-    def __init__(self, theme_id: int, name: str, started_us: int) -> None:
+    def __init__(
+        self,
+        theme_id: int,
+        group_hash: bytes,
+        started_us: int,
+        per_minute: int,
+        throttled_until_ms: int,
+    ) -> None:
         super().__init__()
         self.theme_id = theme_id
-        self.name = name
+        self.group_hash = group_hash
         self.started_us = started_us
-        self.throttled_until_ms = 0  # as for a theme; derived, and not stored
+        self.per_minute = per_minute  # the pace counts only while its theme has this rate
+        # As for a theme. But Ticks reset only a page of these, so the clock alone cannot tell.
+        self.throttled_until_ms = throttled_until_ms
+        self.name = ""  # not stored, but known while the group waits
 
     @property
     def wake_ms(self) -> int:
         """When the group may start a session again, or else when the record is dropped."""
         return self.throttled_until_ms or -(-self.started_us // 1000)  # rounded up
+
+
+class OldPace(Pace):
+    """A pace of level 15. It stores the group's name, and its start. The rest is derived."""
+
+    __slots__ = ()
+    kind = OLD_PACE
+    size_bytes: ClassVar[int] = 0
+
+
+class Reindexing(Record):
+    """Says that the queues of a theme's groups do not follow its policy yet: see `reindexing`."""
+
+    __slots__ = ("fills_line", "steps", "steps_left", "theme_id")
+    kind = REINDEXING
+
+    def __init__(self, theme_id: int, steps_left: int, fills_line: int) -> None:
+        super().__init__()
+        self.theme_id = theme_id
+        self.steps_left = steps_left  # 0: no Tick has begun
+        self.fills_line = fills_line  # 1: `in_order` is new, so each session is a step
+        self.steps: Iterator[Any] = iter(())  # not stored: a loaded state needs none
+
+
+class Bundle(Record):
+    """Consecutive messages of an ended session that a Tick will park. It never changes."""
+
+    __slots__ = ("data", "position", "session_id")
+    kind = BUNDLE
+
+    def __init__(self, session_id: int, position: int, data: bytes) -> None:
+        super().__init__()
+        self.session_id = session_id
+        self.position = position  # of its first message, among those that the end parks
+        self.data = data  # see `parked_messages.bundle`
+
+    @property
+    def size_bytes(self) -> int:
+        return BUNDLE_OVERHEAD_BYTES + len(self.data)
 
 
 class ThemeName(Record):

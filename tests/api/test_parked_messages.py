@@ -88,11 +88,12 @@ async def test_a_message_goes_to_its_key_or_to_another_session(http):
     assert await parked(http) == []
 
 
-async def test_a_message_keeps_its_start(http):
+async def test_each_message_keeps_its_start(http):
     await http.post("/v1/themes/chat/sessions?key=ann&hold=true", b'{"function":"chat"}')
-    await http.post(f"{ANN}/send?name=said&start=W10=")
+    for _ in range(2):
+        await http.post(f"{ANN}/send?name=said&start=W10=")
     await http.delete(ANN, epoch=1)
-    (path,) = await paths(http)
+    _, path = await paths(http)
     assert (await http.get(path)).json["start"] == "W10="
     await http.post(f"{path}/resend")
     assert (await http.get(ANN)).json["chunks"] == ["W10="]

@@ -11,9 +11,10 @@ from ritornello_cluster.double_queue import (
     QueueSettings,
     Waiting,
 )
-from ritornello_cluster.failures import Overloaded, Stopping, TimedOut, TooLarge
+from ritornello_cluster.failures import Stopping, TimedOut, TooLarge
 from ritornello_state import Failure, Result, encode
 from ritornello_state.codec import decode_operations
+from ritornello_state.errors import Overloaded
 from ritornello_state.limits import LIMITS
 from ritornello_state.operations import Append, Barrier, New
 from tests.cluster.queue_bench import Bench

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from ritornello_cluster.failures import Overloaded, Stopping, TooLarge
+from ritornello_cluster.failures import Stopping, TooLarge
 from ritornello_cluster.reaper import Reaper, Submit
 from ritornello_state import LIMITS, Cause, Phase, Result
 from ritornello_state.codec import decode, plain
-from ritornello_state.errors import LimitExceeded, NotStale
+from ritornello_state.errors import LimitExceeded, NotStale, Overloaded
 from ritornello_state.operations import New, Operation, Release, SetLimits, Store, Tick, Touch
 from tests.simulation.world import VirtualHost, World
 from tests.state.driver import Driver

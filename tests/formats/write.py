@@ -43,6 +43,7 @@ from ritornello_state.operations import (
     Saving,
     Send,
     SetDefaults,
+    SetLimits,
     SetPolicy,
     SetPriority,
     ShortenKeep,
@@ -59,7 +60,9 @@ from tests.support.archives import pack
 
 CHATS = 12  # the theme of the sessions with inboxes
 SUSPECTS = 13  # the theme of the session that is handed back
+BUNDLED = 70  # the messages that wait to be parked
 _PACED = 20
+ORDERED = 21
 _DECLARATION = b'{"parameters":[],"attempts":3,"keep_ms":600000}'
 
 
@@ -160,6 +163,7 @@ async def live(directory: Path) -> None:
         await node.submit(SetPolicy(_PACED, (("max_starts_per_minute_per_group", 1),)))
         await node.submit(New(_PACED, group="customer", repeat_after_ms=0))
         await node.submit(Acquire((_PACED,)))
+        await _leave_work(node)
         index = node.machine.applied_index
         while node.status().checkpoint_index < index:  # noqa: ASYNC110 - there is no event
             await asyncio.sleep(0.01)
@@ -219,6 +223,18 @@ async def _steer(node: Node) -> None:
     await node.submit(Txn((New(CHATS, b"child", repeat_after_ms=HOUR_MS), link)))
     await node.submit(SetPriority(job.session_id, 7))
     await node.submit(Idempotent(b"cancel", HOUR_MS, Cancel(job.session_id)))
+
+
+async def _leave_work(node: Node) -> None:
+    """Leave work that takes Ticks several seconds: messages to park, and groups to reindex."""
+    ended: Any = await node.submit(New(CHATS, b"bundled"))
+    sends = [Send(ended.session_id, "bundled", b"%d" % number) for number in range(BUNDLED)]
+    starts = [New(ORDERED, group="customer", repeat_after_ms=0) for _ in range(100)]
+    await asyncio.gather(*map(node.submit, sends + starts))
+
+    await node.submit(SetLimits((("tick_page", 1),)))
+    await node.submit(SetPolicy(ORDERED, (("in_order", 1),)))
+    await node.submit(Remove(ended.session_id, ended.epoch))
 
 
 def write(folder: Path) -> None:

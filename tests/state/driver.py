@@ -39,6 +39,7 @@ from ritornello_state.operations import (
     ResetFailures,
     Send,
     SetDefaults,
+    SetLimits,
     SetPolicy,
     Store,
     Target,
@@ -268,6 +269,15 @@ def rich_batches(level: int = LEVEL) -> list[bytes]:
         SetPolicy(PACED_THEME, (("max_starts_per_minute_per_group", 1),)),
         New(PACED_THEME, repeat_after_ms=0, group="ann"),
         Acquire((PACED_THEME,)),
+    )
+    driver.raise_level(16)
+    ended = PACED_THEME, b"ended"
+    driver.apply(New(*ended), *[Send(ended, "unreceived")] * 2)
+    driver.apply(
+        SetLimits((("tick_page", 1),)),
+        Remove(ended, driver.epoch(ended)),
+        SetPolicy(PACED_THEME, (("take_turns", 1),)),
+        SetLimits((("tick_page", LIMITS.tick_page),)),
     )
     return driver.batches
 

@@ -5,7 +5,7 @@ and checks each session to find those that are stale. A transaction copies the w
 restores the copy if it fails. The model takes operations, not bytes, and returns the expected
 results, events and transitions. It knows only the newest rules: see `tests.formats.recorded_logs`.
 
-From the real machine it uses only parts that other tests cover: operations, results, and
+From the real machine it uses only parts that other tests cover: operations, results, encodings, and
 `Policy.delay_ms`. The texts of `Malformed` are not compared, so here all are `MALFORMED`.
 """
 
@@ -13,13 +13,14 @@ import copy
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import dropwhile
+from itertools import dropwhile, takewhile
 from math import ceil
 from typing import Any
 
 from ritornello_state import parked_messages
 from ritornello_state.apply.last_attempts import NEVER_CONFIRMED, UNCONFIRMED
 from ritornello_state.codec import plain
+from ritornello_state.containers.group_queues import hash_of
 from ritornello_state.errors import (
     Failure,
     IdempotencyMismatch,
@@ -31,6 +32,7 @@ from ritornello_state.errors import (
     NameConflict,
     NotStale,
     OutOfRange,
+    Overloaded,
     RevisionMismatch,
     SequenceExpired,
     SessionNotFound,
@@ -151,8 +153,26 @@ ASLEEP = (Phase.STORED, Phase.WAITING, Phase.DONE)
 PAUSES = (Cause.REQUESTED, Cause.PARKED, Cause.REPEATED, Cause.PAUSES_GROUP)
 SHUTDOWNS = (Cause.SHUTDOWN, Cause.POSTPONES_GROUP)
 GROUP_PAUSES = (Cause.PAUSES_GROUP, Cause.POSTPONES_GROUP)
+GROUP_SETTINGS = (
+    "in_order",
+    "take_turns",
+    "max_active_per_group",
+    "max_starts_per_minute_per_group",
+)
 UNSTARTED = "handed back unstarted"
 LAST_ID = 2**64  # larger than every session id
+SMALL_INBOX = 8  # messages
+# An entry that has done too much work refuses these for a session with a larger inbox.
+PASSING = (
+    Act.REMOVE,
+    Act.FINISH,
+    Act.CANCEL,
+    Act.STORE,
+    Act.REAP,
+    Act.PARK,
+    Act.AWAIT,
+    Act.REPLACE,
+)
 
 IN_TXN = (
     New,
@@ -196,6 +216,13 @@ CASES = (
     *("evicted message", "expired message", "erased message"),
     *("discarded by a cancel", "start of a cancelled key", "freed key"),
     *("cancel wakes a run", "cancel overrides a delay"),
+    *("loss by a cancel", "repeated start", "start left out"),
+    *("bundle", "second bundle", "parked bundle", "erased bundle", "unfinished erasure"),
+    *("overloaded transaction", "transaction goes on", "too many passes"),
+    *("unfinished release", "unfinished expiry"),
+    *("late pace", "pace of another rate", "theme kept by a pace"),
+    *("reindexed at once", "reindexed by Ticks", "unfinished reindexing", "reindexing again"),
+    *("return while reindexing", "rollback while reindexing"),
 )
 
 ModelEvent = tuple[EventKind, int, int, bytes | None, int]
@@ -323,6 +350,17 @@ class ModelSession:
         return overhead_bytes + history_bytes + self.data_bytes + named_bytes
 
 
+@dataclass(frozen=True)
+class ModelPace:
+    paid_us: int  # when a group has paid for its starts
+    per_minute: int  # it counts only while its theme has this rate
+    until_ms: int  # the group waits for a Tick at this time; 0: it does not wait
+
+    @property
+    def wake_ms(self) -> int:
+        return self.until_ms or ceil(self.paid_us / 1000)
+
+
 @dataclass
 class ModelTheme:
     policy: Policy = field(default_factory=Policy)
@@ -334,7 +372,14 @@ class ModelTheme:
     defaults: dict[str, int] = field(default_factory=dict)
     manual: set[str] = field(default_factory=set)  # only while there are defaults
     turns: dict[str, tuple[int, int]] = field(default_factory=dict)  # time and number, by group
-    paces_us: dict[str, int] = field(default_factory=dict)  # when a group has paid for its starts
+    paces: dict[str, ModelPace] = field(default_factory=dict)  # by group
+    steps_left: int | None = None  # of a reindexing; 0: no Tick has counted them yet
+    fills_line: bool = False  # whether that reindexing has begun with `in_order`
+
+    def pace(self, group: str) -> ModelPace | None:
+        pace = self.paces.get(group)
+        rate = self.policy.max_starts_per_minute_per_group
+        return pace if pace and pace.per_minute == rate else None
 
 
 @dataclass
@@ -360,11 +405,15 @@ class ModelState:
     functions: dict[int, Any] = field(default_factory=dict)  # see `model_declaring`
     # By session and whether only the details go: the log index, and the time of expiry
     deletions: dict[tuple[int, bool], tuple[int, int]] = field(default_factory=dict)
+    # The encoded messages that Ticks will park, by session and position
+    bundles: dict[tuple[int, int], list[bytes]] = field(default_factory=dict)
     last_session_id: int = 0
     key_epoch: int = 0  # highest epoch of all removed sessions with a key
     turn: int = 0
     # Set for each batch:
     handed_out: int = 0
+    # Ended sessions as they were. Their messages and groups count as work until the batch ends.
+    ended: dict[int, ModelSession] = field(default_factory=dict)
     events: list[ModelEvent] = field(default_factory=list)
     moves: list[Move] = field(default_factory=list)
     seen: list[tuple[int, int]] = field(default_factory=list)  # of each Await
@@ -439,8 +488,20 @@ class Model:
         self.proposer = ""
         self.batch_term = 0
         self.index = 0
+        # The work of the batch, which no rollback undoes:
+        self.page_used = 0  # messages that it has parked or erased, and steps of reindexings
+        self.passed = 0  # messages of large inboxes
+        self.passed_before_txn = 0
 
     # Reading
+
+    @property
+    def page_left(self) -> int:
+        return max(self.limits.tick_page - self.page_used, 0)
+
+    @property
+    def is_overloaded(self) -> bool:
+        return self.passed >= self.limits.tick_page * SMALL_INBOX
 
     def phase(self, session: ModelSession) -> Phase:
         if session.phase in (Phase.STORED, Phase.WAITING) and self.is_within_horizon(session):
@@ -486,7 +547,7 @@ class Model:
     def next_id(self, theme_id: int) -> int | None:
         """The session that the next `Acquire` gets."""
         theme = self.state.themes.get(theme_id)
-        if theme is None or theme.paused or theme.overflows:
+        if theme is None or theme.paused or theme.overflows or theme.steps_left is not None:
             return None
         if self.next_start_ms(theme) > self.now_ms:
             return None
@@ -510,6 +571,10 @@ class Model:
 
     def kept_due_ms(self, session: ModelSession) -> int:
         """The due time with which an interrupted session gets its place back."""
+        if self.state.themes[session.theme].steps_left is not None:
+            self.cases["return while reindexing"] += 1
+            return min(session.due_ms, self.now_ms)
+
         offered = self.offered(session)
         oldest_ms = min((other.due_ms for other in offered), default=self.now_ms)
         due_ms = min(max(session.due_ms, oldest_ms), self.now_ms)
@@ -572,6 +637,10 @@ class Model:
             and any(entry.cause in GROUP_PAUSES for entry in one.history[-1:])
         }
 
+    def busy_groups(self, theme_id: int) -> set[str]:
+        busy = {one.group for one in self.of_theme(theme_id, Phase.READY, Phase.ACTIVE)}
+        return busy - {""} | self.paused_groups(theme_id)
+
     def parked_expiries(self) -> list[tuple[int, int, int, int]]:
         """When parked sessions expire, with their theme, time of parking and id."""
         return sorted(
@@ -624,14 +693,9 @@ class Model:
         ahead_us = max(250_000 - interval_us(per_minute), 0)
         return min(ahead_us, 100_000)
 
-    def throttled_groups(self, theme: ModelTheme) -> dict[str, int]:
-        """The groups that are too far ahead of their pace, with the time of their next start."""
-        per_minute = theme.policy.max_starts_per_minute_per_group
-        starts_ms = {
-            name: ceil((at_us - self.burst_us(per_minute)) / 1000)
-            for name, at_us in theme.paces_us.items()
-        }
-        return {name: at_ms for name, at_ms in starts_ms.items() if at_ms > self.now_ms}
+    def throttled_groups(self, theme: ModelTheme) -> set[str]:
+        """The groups that have got too far ahead of their pace, and that no Tick has woken."""
+        return {name for name, pace in theme.paces.items() if theme.pace(name) and pace.until_ms}
 
     def can_serve(self, theme_id: int) -> bool:
         return self.next_id(theme_id) is not None
@@ -718,7 +782,10 @@ class Model:
             sessions_bytes += one.starts_bytes + (400 + len(one.lost_key) if one.lost_key else 0)
             if one.first_unseen is not None:
                 sessions_bytes += INBOX_BYTES
-        return sessions_bytes + self.receipts_bytes - self.evictable_bytes
+        paces_bytes = 400 * sum(len(theme.paces) for theme in self.state.themes.values())
+        bundles = map(parked_messages.bundle, self.state.bundles.values())
+        others_bytes = self.receipts_bytes + paces_bytes + sum(300 + len(one) for one in bundles)
+        return sessions_bytes + others_bytes - self.evictable_bytes
 
     @property
     def receipts_bytes(self) -> int:
@@ -782,7 +849,9 @@ class Model:
         self.proposer = proposer
         self.index = index
         self.batch_term = term
+        self.page_used = self.passed = 0
         self.state.handed_out = 0
+        self.state.ended = {}
         self.state.events = []
         self.state.moves = []
         self.state.losses = []
@@ -883,15 +952,14 @@ class Model:
         state = self.state
         self.overlooked -= {theme_id for _, _, theme_id, _, _ in state.events}
         for theme_id, theme in list(state.themes.items()):
-            busy = {one.group for one in self.of_theme(theme_id, Phase.READY, Phase.ACTIVE)}
-            busy |= self.paused_groups(theme_id)
+            busy = self.busy_groups(theme_id)
             theme.turns = {name: one for name, one in theme.turns.items() if name in busy}
-            now_us = self.now_ms * 1000
-            theme.paces_us = {name: at for name, at in theme.paces_us.items() if at > now_us}
             is_default = theme.policy == self.first_policy(theme_id) and not theme.paused
             is_default = is_default and not theme.defaults
             if is_default and not self.of_theme(theme_id) and theme_id not in self.overlooked:
-                del state.themes[theme_id]
+                self.cases["theme kept by a pace"] += bool(theme.paces)
+                if not theme.paces and theme.steps_left is None:
+                    del state.themes[theme_id]
         holders = {one.consumer for one in state.sessions.values()}
         for consumer in list(state.consumers):
             if consumer not in holders:
@@ -932,6 +1000,7 @@ class Model:
             for one in operation.operations
         )
         self.txn = operation.operations
+        self.passed_before_txn = self.passed
         before_bytes, fitting = self.size_bytes, 0
         if any(map(self._has_epoch, operation.operations)):
             self.excesses = []
@@ -945,7 +1014,13 @@ class Model:
                 results = all_results
         except Fail as fail:
             self.cases["aborted resend"] += len(self.state.resends)
+            self.cases["rollback while reindexing"] += any(
+                self.state.themes[theme_id].steps_left for _, _, theme_id, *_ in self.state.events
+            )
             self.state = before
+            if isinstance(fail.failure, Overloaded):
+                self.cases["overloaded transaction"] += 1
+                raise
             raise Fail(TxnAborted(len(results), fail.failure)) from fail
         finally:
             self.is_in_txn = False
@@ -1186,6 +1261,8 @@ class Model:
         self._renew_if_active(session)
         session.chunks = new.chunks
         session.generation = None
+        if operation.taken:
+            self._count_pass(session)
         session.delete_messages({*operation.taken} - {max(session.messages, default=0)})
         self._emit(EventKind.REPLACED, session)
         self._move(source, Act.REPLACE, session)
@@ -1285,12 +1362,13 @@ class Model:
 
     def _close_inbox(self, session: ModelSession, act: Act, seen: int | None) -> tuple[int, int]:
         """Sort the messages of a session that ends. Returns how many are lost, and resent."""
+        self._count_pass(session)
         first = self._first_uncovered(session, seen)
         may_send = first is not None or not self.is_run(session)
         cancels = session.cancels
         if act is Act.FINISH:
             cancels = [number for number in cancels if number in (self.received or ())]
-        unreceived = []
+        unreceived, lost = [], 0
         for number in self._open_numbers(session, 0):
             if self.received is not None:
                 is_received = number in self.received
@@ -1301,6 +1379,11 @@ class Model:
             self.cases["discarded by a cancel"] += is_cancelled and not is_received
             if not is_received and not is_cancelled:
                 unreceived.append(self._as_parked(session, number))
+            elif not is_received and number not in session.cancels:
+                lost += 1
+        if lost and may_send:
+            self.state.losses.append((session.session_id, session.theme, lost))
+            self.cases["loss by a cancel"] += 1
 
         session.first_unseen = None
         session.timeout_at_ms = 0
@@ -1320,6 +1403,7 @@ class Model:
 
     def _drop_messages(self, session: ModelSession, seen: int | None) -> int:
         """Like `_close_inbox`, for a client's removal. Returns how many messages are lost."""
+        self._count_pass(session)
         numbers = tuple(self._open_numbers(session, 0))
         if self.is_run(session) and seen is None and numbers:
             run = session.session_id, session.theme, tuple(session.chunks), numbers
@@ -1338,22 +1422,41 @@ class Model:
         while self.state.resends:
             resend = self.state.resends.pop(0)
             theme, key = resend.target
-            parked_count = 0
-            for position, message in enumerate(resend.messages):
-                session = self.find((theme, key)) if key else None
-                if resend.may_send and session is not None and session.phase is not Phase.DONE:
-                    self.cases["resend to an open session"] += position == 0
-                    self._accept(session, message.name, message.data, message.start)
-                elif resend.may_send and message.start is not None:
-                    self.cases["parked and resent"] += parked_count
-                    successor = self._begin(message, session, resend.priority)
-                    self._accept(successor, message.name, message.data, None)
-                else:
-                    is_repeated = position and message.start == resend.messages[position - 1].start
-                    self._park_message(message._replace(start=None) if is_repeated else message)
-                    parked_count += 1
-            if parked_count:
-                self.state.parkings.append((resend.messages[0].session_id, theme, parked_count))
+            session = self.find((theme, key)) if key else None
+            if not resend.may_send:
+                parked = resend.messages
+            elif session is None or session.phase is Phase.DONE:
+                parked = list(takewhile(lambda message: message.start is None, resend.messages))
+            else:
+                self.cases["resend to an open session"] += 1
+                parked = []
+            if parked:
+                self._park(parked)
+
+            for message in resend.messages[len(parked) :]:
+                start = message.start
+                if session is None or session.phase is Phase.DONE:
+                    self.cases["parked and resent"] += len(parked)
+                    session, start = self._begin(message, session, resend.priority), None
+                self._accept(session, message.name, message.data, start)
+
+    def _park(self, messages: list[ParkedMessage]) -> None:
+        """Park what fits into the page, and at least one. The rest waits in bundles of 64."""
+        encoded, repeated_bytes = [], 0
+        for position, message in enumerate(messages):
+            start = message.start
+            if position and start is not None and start == messages[position - 1].start:
+                repeated_bytes += len(start)
+                start = start if repeated_bytes <= 4 * self.limits.chunk_bytes else None
+                self.cases["start left out" if start is None else "repeated start"] += 1
+            encoded.append(parked_messages.encode(message._replace(start=start)))
+
+        session_id, count = messages[0].session_id, max(self.page_left, 1)
+        self._park_now(session_id, encoded[:count])
+        for position in range(count, len(encoded), 64):
+            self.cases["bundle" if position == count else "second bundle"] += 1
+            self.state.bundles[session_id, position] = encoded[position : position + 64]
+        self.state.parkings.append((session_id, messages[0].theme_id, len(messages)))
 
     def _begin(
         self, message: ParkedMessage, result: ModelSession | None, priority: int
@@ -1373,17 +1476,19 @@ class Model:
             self._emit(EventKind.READY, session)
         return session
 
-    def _park_message(self, message: ParkedMessage) -> None:
-        self.cases["parked message"] += 1
+    def _park_now(self, session_id: int, encoded: list[bytes]) -> None:
         self.names.setdefault(UNRECEIVED, "ritornello.unreceived")
         self._open_theme(UNRECEIVED)
-        parked = self._add_session(UNRECEIVED, None, parked_messages.encode(message))
-        parked.phase = Phase.DONE
-        parked.due_ms = self.now_ms + 30 * DAY_MS
-        parked.lost_key = b"%x" % message.session_id
-        parked.is_message = True
-        self._emit(EventKind.CREATED, parked)
-        self._emit(EventKind.DONE, parked)
+        for data in encoded:
+            self.cases["parked message"] += 1
+            self.page_used += 1
+            parked = self._add_session(UNRECEIVED, None, data)
+            parked.phase = Phase.DONE
+            parked.due_ms = self.now_ms + 30 * DAY_MS
+            parked.lost_key = b"%x" % session_id
+            parked.is_message = True
+            self._emit(EventKind.CREATED, parked)
+            self._emit(EventKind.DONE, parked)
 
     def _add_session(self, theme: int, key: bytes | None, data: bytes | None) -> ModelSession:
         state = self.state
@@ -1397,7 +1502,7 @@ class Model:
 
     def _remove(self, session: ModelSession, act: Act) -> int:
         source = self.phase(session)
-        del self.state.sessions[session.session_id]
+        self.state.ended[session.session_id] = self.state.sessions.pop(session.session_id)
         if session.key is not None:
             self.state.key_epoch = max(self.state.key_epoch, session.epoch)
         self._emit(EventKind.REMOVED, session)
@@ -1430,6 +1535,7 @@ class Model:
             self._emit(EventKind.DONE, session)
             return self._remove(session, Act.FINISH)
         before_bytes = self.size_bytes
+        self.state.ended[session.session_id] = copy.copy(session)
         self._revise(session)
         self._deactivate(session, Cause.REQUESTED, "")
         session.phase = Phase.DONE
@@ -1648,6 +1754,7 @@ class Model:
 
         session = self.state.sessions[stored.session_id]
         if session.messages:
+            self._count_pass(session)
             self.state.handled.append((session.session_id, handled))
             if session.first_unseen is None or session.first_unseen < handled:
                 session.first_unseen = handled
@@ -1691,6 +1798,7 @@ class Model:
         if session.session_id in self.state.sessions:
             parked = self._as_parked(session, number)
             self.state.resends.append(ModelResend([parked], may_send=False))
+            self._count_pass(session)
             session.delete_messages([number])
             session.starts = [
                 (first, min(last, max(session.messages)), data)
@@ -1717,6 +1825,8 @@ class Model:
         session.phase = Phase.STORED if has_unseen else Phase.WAITING
         session.due_ms = self.now_ms + (0 if has_unseen else repeat_after_ms)
         self._emit_stored(session)
+        if session.notices & session.messages.keys():
+            self._count_pass(session)
         self.state.seen.append((session.session_id, operation.seen))
         self._move(Phase.ACTIVE, Act.AWAIT, session)
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)
@@ -1790,9 +1900,12 @@ class Model:
         count = min(operation.count, len(held), limits.batch_acquired - self.state.handed_out)
         self.state.handed_out += max(count, 0)
         for session_id in held[: max(count, 0)]:
+            if self.is_overloaded and len(sessions[session_id].messages) > 8:
+                self.cases["unfinished release"] += 1
+                break
             self._store(sessions[session_id], Act.STORE, None, cause, reason)
             self._resend()  # a cancelled job ends here
-        return len(held[max(count, 0) :])
+        return [one.consumer for one in sessions.values()].count(operation.consumer)
 
     def _store(
         self, session: ModelSession, act: Act, repeat_after_ms: int | None, cause: int, reason: str
@@ -1861,9 +1974,20 @@ class Model:
         if theme.starts:
             unpaid_us = interval_us(theme.policy.max_starts_per_minute) - paid_us
             theme.starts.append((None, -max(unpaid_us, 0)))
-        if session.group in theme.paces_us:
+        if theme.pace(session.group):
             unpaid_us = interval_us(theme.policy.max_starts_per_minute_per_group) - paid_us
-            theme.paces_us[session.group] -= max(unpaid_us, 0)
+            self._charge(theme, session.group, -max(unpaid_us, 0))
+
+    def _charge(self, theme: ModelTheme, group: str, cost_us: int) -> None:
+        pace, now_us = theme.pace(group), self.now_ms * 1000
+        self.cases["pace of another rate"] += not pace and group in theme.paces
+        theme.paces.pop(group, None)
+
+        paid_us = max(pace.paid_us if pace else 0, now_us) + cost_us
+        rate = theme.policy.max_starts_per_minute_per_group
+        until_ms = ceil((paid_us - self.burst_us(rate)) / 1000)
+        if paid_us > now_us:
+            theme.paces[group] = ModelPace(paid_us, rate, until_ms if until_ms > self.now_ms else 0)
 
     def _keeps_place(self, session: ModelSession, cause: int, pause_ms: int | None) -> bool:
         interruptions = [(Cause.SHUTDOWN, None), (Cause.SHUTDOWN, 0)]
@@ -1984,8 +2108,7 @@ class Model:
         if policy.max_starts_per_minute:
             theme.starts.append((self.now_ms, interval_us(policy.max_starts_per_minute)))
         if policy.max_starts_per_minute_per_group and group:
-            since_us = max(theme.paces_us.get(group, 0), self.now_ms * 1000)
-            theme.paces_us[group] = since_us + interval_us(policy.max_starts_per_minute_per_group)
+            self._charge(theme, group, interval_us(policy.max_starts_per_minute_per_group))
 
     def do_AcquireSession(self, operation: AcquireSession) -> Result:  # noqa: N802
         session = self._find_allowed(operation, None, Act.ACQUIRE_SESSION, operation.if_revision)
@@ -2009,6 +2132,10 @@ class Model:
             raise Fail(StaleTerm(self.batch_term, self.term))
         self.term = self.batch_term
         self.now_ms = max(self.now_ms, operation.now_ms)
+        self.page_used = 0
+        self._wake_paces()
+        self._reindex()
+
         page = self.limits.tick_page
         due = sorted(
             (one.due_ms, one.session_id)
@@ -2048,6 +2175,42 @@ class Model:
         for _, key in expired:
             del self.receipts[key]
         return self.now_ms
+
+    def _wake_paces(self) -> None:
+        """Let a page of groups start again. Those that have paid for all starts are forgotten."""
+        due = sorted(
+            (pace.wake_ms, theme_id, hash_of(name), name)
+            for theme_id, theme in self.state.themes.items()
+            for name, pace in theme.paces.items()
+            if pace.wake_ms <= self.now_ms
+        )
+        self.cases["late pace"] += len(due) > self.limits.tick_page
+        for _, theme_id, _, name in due[: self.limits.tick_page]:
+            paces = self.state.themes[theme_id].paces
+            paces[name] = replace(paces[name], until_ms=0)
+            if paces[name].paid_us <= self.now_ms * 1000:
+                del paces[name]
+                self.overlooked.discard(theme_id)
+
+    def _reindex(self) -> None:
+        """Count down a page of steps. The model has no indexes, so that is all."""
+        for theme_id, theme in sorted(self.state.themes.items()):
+            if theme.steps_left is not None and self.page_left:
+                steps = theme.steps_left or self._reindexing_steps(theme_id)
+                taken = min(steps, self.page_left)
+                self.page_used += taken
+                theme.steps_left = steps - taken or None
+                self.cases["unfinished reindexing" if taken < steps else "reindexed by Ticks"] += 1
+                if taken == steps:
+                    self.overlooked.discard(theme_id)
+
+    def _reindexing_steps(self, theme_id: int) -> int:
+        """One for each busy group, or with a new `in_order`, for each session that has a group."""
+        has_open = any(one.phase is not Phase.DONE for one in self.of_theme(theme_id))
+        if not (self.state.themes[theme_id].fills_line and has_open):
+            return len(self.busy_groups(theme_id))
+        sessions = self.state.ended | self.state.sessions
+        return sum(one.theme == theme_id and one.group != "" for one in sessions.values())
 
     def do_Barrier(self, _operation: Barrier) -> Result:  # noqa: N802
         return self.index
@@ -2100,9 +2263,16 @@ class Model:
         theme = self.state.themes[theme_id]
         if policy.max_starts_per_minute != theme.policy.max_starts_per_minute:
             theme.starts = []
-        if policy.max_starts_per_minute_per_group != theme.policy.max_starts_per_minute_per_group:
-            theme.paces_us = {}
-        theme.policy = policy
+        before, theme.policy = theme.policy, policy
+        if any(getattr(policy, name) != getattr(before, name) for name in GROUP_SETTINGS):
+            self.cases["reindexing again"] += bool(theme.steps_left)
+            has_line = before.in_order and not (theme.fills_line and theme.steps_left is not None)
+            theme.fills_line = bool(policy.in_order and not has_line)
+            theme.steps_left = 0
+            if (steps := self._reindexing_steps(theme_id)) <= self.page_left:
+                self.cases["reindexed at once"] += steps > 0
+                self.page_used += steps
+                theme.steps_left = None
         self.state.events.append((EventKind.POLICY_CHANGED, 0, theme_id, None, 0))
 
     def do_Pause(self, operation: Pause) -> Result:  # noqa: N802
@@ -2168,7 +2338,19 @@ class Model:
             raise Fail(WrongPhase(session.session_id, phase.name.lower(), act.value))
         if if_revision is not None and if_revision != session.revision:
             raise Fail(RevisionMismatch(session.session_id, if_revision, session.revision))
+        inbox = self.state.ended.get(session.session_id, session).messages
+        if act in PASSING and len(inbox) > SMALL_INBOX:
+            self._check_work()
         return session
+
+    def _check_work(self) -> None:
+        """An overloaded entry begins no more passes. A transaction that has begun some goes on."""
+        in_txn = self.passed - self.passed_before_txn if self.is_in_txn else 0
+        self.cases["too many passes"] += in_txn > self.limits.session_chunks
+        _check_limit("txn_messages", in_txn, self.limits.session_chunks)
+        if self.is_overloaded and not in_txn:
+            raise Fail(Overloaded(20))
+        self.cases["transaction goes on"] += self.is_overloaded
 
     def _check_theme(self, theme_id: int) -> None:
         if not 0 <= theme_id <= THEME_MAX:
@@ -2219,6 +2401,10 @@ class Model:
         if consumer is not None:
             self.state.consumers[consumer] = self.now_ms
         return consumer
+
+    def _count_pass(self, session: ModelSession) -> None:
+        if len(session.messages) > SMALL_INBOX:
+            self.passed += len(session.messages)
 
     def _revise(self, session: ModelSession) -> None:
         session.revision += 1

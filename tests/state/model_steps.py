@@ -7,6 +7,7 @@ exact time of an event. So rare cases happen often.
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import chain
 from random import Random
 from typing import TypeVar
 
@@ -68,10 +69,12 @@ from ritornello_state.records import CANCEL, ERROR, NOTICE, SCHEDULE_KEY
 from tests.state.model import (
     ASLEEP,
     CONFIRMING,
+    GROUP_SETTINGS,
     IN_IDEMPOTENT,
     IN_TXN,
     MALFORMED,
     ON_FUNCTIONS,
+    SMALL_INBOX,
     UNSTARTED,
     Asked,
     ModelSession,
@@ -296,6 +299,9 @@ class Writer:
             (self.cancel_run, 1.5),
             (self.interrupt, 4),
             (self.overflow, 4),
+            (self.flood, 3),
+            (self.erase_parked, 4),
+            (self.regroup, 10),
             (self.tick, 9),
             (self.reap, 4),
             (self.redeliver, 5),
@@ -386,6 +392,92 @@ class Writer:
         run = self.random.choice(held)
         operations = [Send(run.session_id, CANCEL), Store(run.session_id, run.epoch, 300)]
         return self._send(self.random.sample(operations, 2))
+
+    def flood(self) -> Step:
+        """Give new sessions large inboxes, and pass over them in an entry with a small page."""
+        random, theme = self.random, self.random.choice((3, 4))
+        if len(self._sessions()) > POPULATION:
+            return self.erase_parked()
+
+        first = self.model.state.last_session_id + 1
+        ids = range(first, first + random.choice((1, 2, 3, 3)))
+        starts = random.choice(((None,), (None, None, None, b"start"), (b"start",)))
+        restore = SetLimits((("session_chunks", LIMITS.session_chunks),))
+        operations: list[Asked] = [restore]
+        for session_id in ids:
+            target = theme, b"%d" % session_id
+            operations.append(New(*target, self.mostly(b"", 25, _CALL), consumer=b"flooded"))
+            for _ in range(SMALL_INBOX + random.choice((0, 1, 1, 3))):
+                name = self.mostly("n", 5, CANCEL)
+                operations.append(Send(target, name, b"", random.choice(starts)))
+
+        ends = [self._pass_over(session_id) for session_id in ids]
+        cancels = [op.Cancel(session_id) for session_id in ids]
+        parks = [Park(session_id, self.model.state.key_epoch + 1) for session_id in ids]
+        expiry = SetPolicy(theme, (("keep_parked_ms", 1),))
+        endings: list[list[Asked]] = [
+            [*ends],
+            [*ends, self._pass_over(first)],
+            [*ends, op.Erase(tuple(ids), 300)],
+            [ends[0], Txn(tuple(ends[1:]))],
+            [Txn((*ends, Append(MANY, None, b""))), *ends],
+            [
+                SetLimits((("session_chunks", random.choice((8, 9, 20))),)),
+                Txn(tuple(ends)),
+                restore,
+            ],
+            [*cancels, Release(b"flooded", 3)],
+            [expiry, *parks, Tick(self.model.now_ms + 1)],
+        ]
+        return self._send([*operations, self._set_page(), *random.choice(endings)])
+
+    def _pass_over(self, session_id: int) -> Operation:
+        held = session_id, self.model.state.key_epoch + 1
+        return self.random.choice(
+            (
+                *(Remove(*held), Remove(session_id, None), Finish(*held, b"", 300)),
+                *(op.Cancel(session_id, 1), op.Received((1, 2), Remove(*held))),
+                *(op.Handled(2, Store(*held)), Replace(*held, b"", None, (0,))),
+                *(op.Saving(*held, b"", 1, 0), Await(*held, 0)),
+            )
+        )
+
+    def erase_parked(self) -> Step:
+        """Erase the sessions that have left parked messages, or these would fill the state."""
+        keys = {one.lost_key for one in self._sessions() if one.is_message and one.lost_key}
+        ids = sorted(int(key, 16) for key in keys)
+        return self._send([self._set_page(), op.Erase(tuple(ids), 300)])
+
+    def regroup(self) -> Step:
+        """Change the settings for groups, or go on with the work of a theme with many groups."""
+        random, theme = self.random, self.mostly(2, 20, 1)
+        names = random.sample(GROUP_SETTINGS, random.choice((1, 1, 2)))
+        settings = [(name, self.mostly(random.choice(_POLICIES[name]), 35, 0)) for name in names]
+        change = SetPolicy(theme, tuple(settings))
+        news = [
+            New(theme, repeat_after_ms=self.mostly(0, 20, 50), group=group)
+            for group in random.choices("abcdg", k=max(7 - len(self.model.of_theme(theme)), 0))
+        ]
+        held = [(one.session_id, one.epoch) for one in self.model.of_theme(theme, Phase.ACTIVE)]
+        ends = [
+            random.choice((Remove(*one), Store(*one, 0, Cause.SHUTDOWN, self._reason())))
+            for one in held[:3]
+        ]
+        take = Acquire((theme,), random.choice((1, 3, 5)))
+        parts: list[list[Asked]] = [
+            [self._set_page(), change],
+            [change],
+            [take],
+            [take],
+            [*ends],
+            [Txn((take, *ends, *news[:1], Append(MANY, None, b"")))],
+            [self._tick()],
+            [self._tick(), take],
+        ]
+        return self._send([*news, *chain.from_iterable(random.sample(parts, 3))])
+
+    def _set_page(self) -> SetLimits:
+        return SetLimits((("tick_page", self.random.choice((1, 1, 1, 2, 3, 8, LIMITS.tick_page))),))
 
     def _verdict(self, session: ModelSession, late_count: int = 0) -> Operation:
         held = session.session_id, session.epoch

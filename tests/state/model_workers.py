@@ -1,14 +1,25 @@
 """The model's part for workers, their declarations, and deletions from the history."""
 
 import copy
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from typing import Any
 
-from ritornello_state import Act, Deleted, Limits, Phase, Result, limits, operations
+from ritornello_state import (
+    Act,
+    Deleted,
+    Limits,
+    Phase,
+    Result,
+    limits,
+    operations,
+    parked_messages,
+)
 from ritornello_state.apply.worker_operations import hash_of
+from ritornello_state.containers import group_queues
 from ritornello_state.errors import NameConflict, SessionNotFound
 from ritornello_state.policy import History
 from ritornello_state.records import (
+    BUNDLE,
     CANCEL,
     DECLARATION,
     DELETION,
@@ -17,6 +28,7 @@ from ritornello_state.records import (
     INBOX,
     PACE,
     PULSE,
+    REINDEXING,
     SCHEDULE_KEY,
     START,
     SUPERSEDED,
@@ -105,7 +117,12 @@ class DeclaringModel(Model):
             found |= {(DECLARATION, (theme, h, *one)) for h, one in function.declarations.items()}
         for theme_id, its in self.state.themes.items():
             found |= {(TURN, (theme_id, name, *turn)) for name, turn in its.turns.items()}
-            found |= {(PACE, (theme_id, name, at_us)) for name, at_us in its.paces_us.items()}
+            for name, pace in its.paces.items():
+                found.add((PACE, (theme_id, group_queues.hash_of(name), *astuple(pace))))
+            if its.steps_left is not None:
+                found.add((REINDEXING, (theme_id, its.steps_left, its.fills_line)))
+        for place, encoded in self.state.bundles.items():
+            found.add((BUNDLE, (*place, parked_messages.bundle(encoded))))
         for worker_id, one in self.workers.items():
             declared = tuple(sorted(one.declared.items()))
             found.add((WORKER, (worker_id, *one.about, one.started_ms, declared)))
@@ -211,12 +228,23 @@ class DeclaringModel(Model):
         for expires_ms, key in sorted((one[1], key) for key, one in deletions.items())[:page]:
             if expires_ms <= self.now_ms:
                 del deletions[key]
-        for expires_ms, _, _, session_id in self.parked_expiries()[:page]:
-            if expires_ms <= self.now_ms:
-                self._close_inbox(self.state.sessions[session_id], Act.TICK, None)
-                self._remove(self.state.sessions[session_id], Act.TICK)
-                self._resend()
+        for session_id, position in sorted(self.state.bundles):
+            if self.page_left:
+                self.cases["parked bundle"] += 1
+                self._park_now(session_id, self.state.bundles.pop((session_id, position)))
+        self._expire_parked()
         return result
+
+    def _expire_parked(self) -> None:
+        """Remove at most a page of sessions, and only one if the entry has done enough."""
+        expired = [one for at_ms, *_, one in self.parked_expiries() if at_ms <= self.now_ms]
+        for session_id in expired[: self.limits.tick_page]:
+            self._close_inbox(self.state.sessions[session_id], Act.TICK, None)
+            self._remove(self.state.sessions[session_id], Act.TICK)
+            self._resend()
+            if self.is_overloaded or not self.page_left:
+                self.cases["unfinished expiry"] += session_id != expired[-1]
+                break
 
     # Ends of sessions
 
@@ -238,17 +266,9 @@ class DeclaringModel(Model):
         if not all(0 < one <= state.last_session_id for one in ids):
             raise Fail(SessionNotFound())
         self._check_share(limits.DELETION_BYTES * (len(ids) + 1), is_held=True)
-        for one in ids:
-            if (session := self.find(one)) is not None:
-                epoch = session.epoch if session.phase is Phase.ACTIVE else None
-                self.cases["erased start"] += bool(session.starts)
-                self.is_erasing = True
-                self.do_Remove(operations.Remove(one, epoch))
-                self.is_erasing = False
-            for parked in list(state.sessions.values()):
-                if parked.is_message and parked.lost_key == b"%x" % one:
-                    self.cases["erased message"] += 1
-                    self._remove(parked, Act.REMOVE)
+        left = list(ids)
+        while left and not self.is_overloaded and self._erase(left[0]):
+            one = left.pop(0)
             _, expires_ms = state.deletions.get((one, False), (0, 0))
             state.deletions[one, False] = (
                 self.index,
@@ -258,7 +278,31 @@ class DeclaringModel(Model):
             if function is not None and function.removal is not None:
                 function.removal = (*function.removal[:3], b"")
         state.deletions[0, False] = self.index, HELD_MS
-        return None
+        self.cases["unfinished erasure"] += bool(left)
+        return len(left) or None
+
+    def _erase(self, session_id: int) -> bool:
+        """Remove a session, its bundles, and a page of parked messages. True if none is left."""
+        if (session := self.find(session_id)) is not None:
+            epoch = session.epoch if session.phase is Phase.ACTIVE else None
+            self.cases["erased start"] += bool(session.starts)
+            self.is_erasing = True
+            self.do_Remove(operations.Remove(session_id, epoch))
+            self.is_erasing = False
+
+        for place in [place for place in self.state.bundles if place[0] == session_id]:
+            self.cases["erased bundle"] += 1
+            self.page_used += 1
+            del self.state.bundles[place]
+
+        for parked in list(self.state.sessions.values()):
+            if parked.is_message and parked.lost_key == b"%x" % session_id:
+                if not self.page_left:
+                    return False
+                self.cases["erased message"] += 1
+                self.page_used += 1
+                self._remove(parked, Act.REMOVE)
+        return True
 
     def do_ShortenKeep(self, operation: operations.ShortenKeep) -> Result:  # noqa: N802
         self._check_repeat(operation.keep_ms)

@@ -38,8 +38,9 @@ def test_all_failures_of_the_module_are_registered() -> None:
     assert len(FAILURE_BY_CODE) == len(FAILURES)
 
 
-def test_only_a_skipped_operation_and_a_temporary_limit_are_retryable() -> None:
-    assert {failure.code for failure in FAILURES if made(failure).retryable} == {"skipped"}
+def test_only_a_skip_overload_and_a_temporary_limit_are_retryable() -> None:
+    retryable = {failure.code for failure in FAILURES if made(failure).retryable}
+    assert retryable == {"skipped", "overloaded"}
     assert LimitExceeded("themes", 2, 1).retryable
     assert not LimitExceeded("chunk_bytes", 2, 1).retryable
 

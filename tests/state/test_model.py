@@ -76,8 +76,11 @@ def test_runs_reach_every_operation_failure_and_transition() -> None:
     coverage.add(_steered_jobs())
     coverage.add(_taken_keys())
     coverage.add(_rare_ends())
+    coverage.add(_reused_key())
     coverage.add(_invalid_messages(0))
-    for number in (0, 1, 2, 12, 13):
+    coverage.add(_large_inboxes())
+    coverage.add(_lasting_paces())
+    for number in (1, 4, 5, 9, 13):
         coverage.add(play(f"everything {number}", STEPS_A_RUN))
     assert coverage.missing() == []
 
@@ -118,6 +121,42 @@ def _invalid_messages(number: int) -> Coverage:
     return run.coverage
 
 
+def _large_inboxes() -> Coverage:
+    """An entry ends only some of them. The last has enough messages and starts for two bundles."""
+    run = Run()
+    ids = range(1, 7)
+    sends = [Send(session_id, "unreceived") for session_id in ids for _ in range(9)]
+    call = b'{"function":"n"}'
+    for step in _batches(
+        [*[New(1, consumer=b"c")] * len(ids), *sends, NameTheme(2, "n"), New(2, b"run", call)],
+        [Send((2, b"run"), "unreceived", start=call)] * 70,
+        [SetLimits((("tick_page", 1), ("session_chunks", 8), ("chunk_bytes", 20)))],
+        [Txn((op.Remove(1, 1), op.Remove(2, 1)))],
+        [op.Cancel(1), op.Cancel(2), Release(b"c", 2)],
+        [op.Park(3, 1), op.Park(4, 1), SetPolicy(1, (("keep_parked_ms", 1),)), Tick(1)],
+        [op.Remove(7, 1), Txn((op.Remove(5, 1),))],
+        [Txn((op.Remove(5, 1), op.Cancel(6)))],
+        [SetLimits((("session_chunks", 9),)), Txn((op.Remove(5, 1), op.Cancel(6, force=1)))],
+        *[[Tick(2)]] * 3,
+    ):
+        run.do(step)
+    return run.coverage
+
+
+def _lasting_paces() -> Coverage:
+    """A pace outlives its rate and all sessions of its theme."""
+    run = Run()
+    rate = "max_starts_per_minute_per_group"
+    for step in _batches(
+        [SetPolicy(1, ((rate, 60),)), New(1, repeat_after_ms=0, group="g"), Acquire((1,))],
+        [op.Remove(1, 1), SetPolicy(1, ((rate, 0),))],
+        [Tick(1000)],
+    ):
+        run.do(step)
+    assert run.model.state.themes == {}
+    return run.coverage
+
+
 def _cancelled_run() -> Coverage:
     """A run is cancelled while it is stored, and again while it is held."""
     run = Run()
@@ -146,6 +185,15 @@ def _rare_ends() -> Coverage:
         [Send((2, b"k"), "late", start=b"next"), New(3, data=bytes(2**20))],
         [SetLimits((("state_bytes", 2**20),)), Txn((Append(5, 5, b"more"), op.Remove(5, 5)))],
     ):
+        run.do(step)
+    return run.coverage
+
+
+def _reused_key() -> Coverage:
+    """A transaction ends a session with a late message, and sends to its key again."""
+    run = Run()
+    again = Txn((op.Remove(1, 1), Send((1, b"k"), "next", start=b"")))
+    for step in _batches([New(1, b"k"), Send(1, "late")], [again]):
         run.do(step)
     return run.coverage
 

@@ -294,7 +294,7 @@ def _indexes(machine: StateMachine) -> dict[str, object]:
                 theme.counts,
                 machine.results_bytes(theme),
                 theme.size_bytes,
-                list(theme.ready),
+                None if theme.reindexing else list(theme.ready),  # incomplete until then
             )
             for theme in machine.themes()
         },

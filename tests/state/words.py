@@ -61,6 +61,7 @@ from ritornello_state.operations import (
 from ritornello_state.policy import POLICY_RANGES, History
 from ritornello_state.records import (
     ANSWERS,
+    BUNDLE,
     CONSUMER,
     DECLARATION,
     DELETION,
@@ -72,10 +73,12 @@ from ritornello_state.records import (
     MESSAGE,
     META,
     NAME,
+    OLD_PACE,
     PACE,
     PARENT,
     PULSE,
     RECEIPT,
+    REINDEXING,
     SESSION,
     START,
     SUPERSEDED,
@@ -127,7 +130,10 @@ _KIND_NAMES = {
     INBOX: "inbox",
     START: "start",
     SUPERSEDED: "superseded",
+    OLD_PACE: "old pace",
     PACE: "pace",
+    REINDEXING: "reindexing",
+    BUNDLE: "bundle",
 }
 
 
@@ -643,6 +649,6 @@ def setting_words(names: Iterable[str], value: object, default: object) -> list[
 def record_name(item: Item) -> str:
     identity = item.identity
     if isinstance(identity, tuple):
-        identity = " ".join(map(str, identity))
+        identity = " ".join(one.hex() if isinstance(one, bytes) else str(one) for one in identity)
     name = bytes_text(identity) if isinstance(identity, bytes) else str(identity)
     return f"{_KIND_NAMES[item.kind]} {'s' if item.kind == SESSION else ''}{name}"

@@ -17,8 +17,9 @@ from ritornello_api.schemas.identifiers import session_number
 from ritornello_api.schemas.problems import ResultNotKept
 from ritornello_api.schemas.requests import Part
 from ritornello_api.schemas.responses import SessionView
-from ritornello_cluster.failures import Overloaded, Stopping
+from ritornello_cluster.failures import Stopping
 from ritornello_state import Applied, EventKind, Failure
+from ritornello_state.errors import Overloaded
 from ritornello_state.operations import Target
 
 ENDINGS_MAX = 262_144  # maximum number of waiting requests at one node

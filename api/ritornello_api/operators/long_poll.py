@@ -30,9 +30,9 @@ from ritornello_api.operators.consumer_operator import is_unknown
 from ritornello_api.schemas import conversions, requests
 from ritornello_api.schemas.responses import SessionView
 from ritornello_cluster.double_queue import Waiting
-from ritornello_cluster.failures import NoLeader, Overloaded
+from ritornello_cluster.failures import NoLeader
 from ritornello_state import Applied, Failure, Phase, encode, targets_of_send, themes_of_new
-from ritornello_state.errors import LimitExceeded
+from ritornello_state.errors import LimitExceeded, Overloaded
 from ritornello_state.limits import HOUR_MS
 from ritornello_state.operations import Acquire, AcquireSession, Target
 

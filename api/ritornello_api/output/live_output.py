@@ -18,9 +18,8 @@ from ritornello_api.node.gateway import REMOVED, Gateway
 from ritornello_api.output.recent import PLACE_PATTERN, START, OutputPosition, Page, Recent
 from ritornello_api.schemas.problems import DRAINING, Refusal, bad_request, of_failure
 from ritornello_api.security import Principal
-from ritornello_cluster.failures import Overloaded
 from ritornello_state import Applied, EventKind, Failure, Phase, Result
-from ritornello_state.errors import LeaseLost, SessionNotFound
+from ritornello_state.errors import LeaseLost, Overloaded, SessionNotFound
 from ritornello_state.limits import KIB
 from ritornello_state.operations import Target
 

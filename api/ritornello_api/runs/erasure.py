@@ -229,10 +229,15 @@ class Erasure:
         caller = self._caller
         is_done = False
         schedules = tuple(self._runs[id].theme or 0 for id in ids if self._runs[id].is_schedule)
-        operation = Erase(tuple(ids), self._gateway.history.keep_ms, schedules)
+        left = tuple(reversed(ids))  # children first
         try:
-            await caller.submit(encode(operation), weight=len(ids) or 1)
-            is_done = True
+            while not is_done:
+                operation = Erase(left, self._gateway.history.keep_ms, schedules)
+                left_count = await caller.submit(encode(operation), weight=len(left) or 1)
+                if isinstance(left_count, int):  # the log entry had no more time
+                    left = left[-left_count:]
+                else:
+                    is_done = True
         finally:
             if ids:
                 details = {"ids": [*map(session_text, ids)]}

@@ -27,6 +27,7 @@ from ritornello_state.levels import LOWEST_LEVEL
 from ritornello_state.limits import COUNTER_MAX, HOUR_MS, SEQUENCE_MAX, TIME_MAX_MS
 from ritornello_state.policy import DEFAULT_POLICY
 from ritornello_state.records import (
+    BUNDLE,
     DECLARATION,
     FUNCTION,
     GROUP,
@@ -291,11 +292,11 @@ class CheckpointScan:
     def _valid_others(
         self, meta: Item, themes: dict[object, Item], sessions: dict[object, Item]
     ) -> Iterator[Item]:
-        """The valid records that belong to these sessions, and names of themes."""
-        for kind in (MESSAGE, NAME, GROUP, VALUE, PARENT, LINK, INBOX, START, SUPERSEDED):
+        """The valid records that belong to these sessions, names of themes, and bundles."""
+        for kind in (MESSAGE, NAME, GROUP, VALUE, PARENT, LINK, INBOX, START, SUPERSEDED, BUNDLE):
             for record in self._items(kind):
                 owners: list[Item] = []
-                if kind != NAME:
+                if kind not in {NAME, BUNDLE}:
                     session = sessions.get(_fields(record)["session_id"])
                     if session is None:
                         continue

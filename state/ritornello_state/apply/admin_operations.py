@@ -6,6 +6,7 @@ As in `session_operations`, each method makes all its checks before it changes a
 from dataclasses import replace
 from typing import Any
 
+from ritornello_state.apply import reindexing
 from ritornello_state.errors import (
     LimitExceeded,
     Malformed,
@@ -53,7 +54,9 @@ class AdminOperations:
 
         tables.term = self.term
         tables.now_ms = max(tables.now_ms, now_ms)
+        tables.applied.page_used = 0
         tables.end_throttling()
+        reindexing.reindex_page(tables)
 
         page = tables.limits.tick_page
         self.events += tables.wake(page)
@@ -75,7 +78,7 @@ class AdminOperations:
         _, theme_id, settings = operation
         changes = _parse_settings(settings, self._policy_ranges)
         theme = self._change(theme_id)
-        self._tables.set_policy(theme, replace(theme.policy, **changes))
+        reindexing.set_policy(self._tables, theme, replace(theme.policy, **changes))
         if theme.defaults is not None:
             manual = tuple(sorted({*theme.defaults.manual, *changes}))
             theme.defaults = Defaults(theme.defaults.settings, manual)
@@ -106,7 +109,8 @@ class AdminOperations:
     def _follow_defaults(self, theme: Theme, manual: tuple[str, ...]) -> None:
         """Give all settings their defaults, except those in `manual`."""
         manual_values = {name: getattr(theme.policy, name) for name in manual}
-        self._tables.set_policy(theme, replace(self._tables.base_policy(theme), **manual_values))
+        policy = replace(self._tables.base_policy(theme), **manual_values)
+        reindexing.set_policy(self._tables, theme, policy)
 
     def pause(self, operation: tuple[Any, ...]) -> None:
         theme = self._change(operation[1])

@@ -72,6 +72,9 @@ def kept_due_ms(tables: Tables, session: Session, last_due_ms: int) -> int:
     It is at most 1 ms older than the queue, or a long attempt would make the theme look late. It is
     never in the future, although AcquireSession can take a session before it is due.
     """
+    if session.theme.reindexing is not None:  # the queue may differ between nodes
+        return min(last_due_ms, tables.now_ms)
+
     oldest_due_ms = session.theme.oldest_due_ms
     if oldest_due_ms is None:
         return tables.now_ms
@@ -119,7 +122,7 @@ def refund_delivery(tables: Tables, session: Session) -> None:
         theme.started_us = max(theme.started_us - max(unpaid_us, 0), 0)
         tables.throttle(theme)
         tables.awake.add(theme)
-    if session.group in theme.groups.paces:
+    if theme.groups.pace(session.group) is not None:
         unpaid_us = interval_us(theme.policy.max_starts_per_minute_per_group) - paid_us
         tables.move_pace(theme, session.group, -max(unpaid_us, 0))
         tables.awake.add(theme)

@@ -219,6 +219,8 @@ class MessageOperations:
         if not is_due:
             session.due_ms = tables.now_ms + repeat_after_ms
         self._lifecycle.settle(session, _AWAIT)
+        if session.session_id in tables.notices:
+            tables.count_pass(session)
         if tables.notices.size:
             tables.seen.append((session.session_id, seen))
         return Stored(session.session_id, session.revision, session.due_ms, parked=False)

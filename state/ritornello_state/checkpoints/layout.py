@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec, records
-from ritornello_state.levels import LEVEL, PARKING_LEVEL
+from ritornello_state.levels import PAGING_LEVEL, PARKING_LEVEL
 from ritornello_state.members import Members
 from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
@@ -40,6 +40,7 @@ INBOXES_VERSION: Final = 11  # adds inboxes
 STARTS_VERSION: Final = 12  # adds the starts of messages, and superseded results
 OVERFLOW_VERSION: Final = 13  # adds `OVERFLOWS`
 PARKING_VERSION: Final = 14  # adds the paces of groups; some results are parked messages
+PAGING_VERSION: Final = 15  # adds bundles and reindexings, and a new form of paces
 # The first level that writes each of the later versions.
 LEVEL_BY_VERSION: Final = {
     FUNCTIONS_VERSION: FUNCTIONS_LEVEL,
@@ -52,6 +53,7 @@ LEVEL_BY_VERSION: Final = {
     STARTS_VERSION: VERDICTS_LEVEL,
     OVERFLOW_VERSION: OVERFLOW_LEVEL,
     PARKING_VERSION: PARKING_LEVEL,
+    PAGING_VERSION: PAGING_LEVEL,
 }
 
 # A theme's field `paused` is a bool, or the sum of that bool and this flag.
@@ -131,7 +133,10 @@ FIELDS: Final[dict[int, tuple[str, ...]]] = {
     records.INBOX: ("session_id", "first_unseen", "start_number", "start"),
     records.START: ("session_id", "first_number", "last_number", "data"),
     records.SUPERSEDED: ("session_id", "key"),
-    records.PACE: ("theme_id", "name", "started_us"),
+    records.OLD_PACE: ("theme_id", "name", "started_us"),
+    records.PACE: ("theme_id", "group_hash", "started_us", "per_minute", "throttled_until_ms"),
+    records.REINDEXING: ("theme_id", "steps_left", "fills_line"),
+    records.BUNDLE: ("session_id", "position", "data"),
     records.CHECK: ("digest", "applied_index"),
 }
 
@@ -145,10 +150,12 @@ _PAIRS: Final = (
     records.DELETION,
     records.TURN,
     records.START,
+    records.OLD_PACE,
     records.PACE,
+    records.BUNDLE,
 )
 KEYS: Final = {kind: names[: 2 if kind in _PAIRS else 1] for kind, names in FIELDS.items()}
-Identity = int | bytes | str | tuple[str, int] | tuple[int, int] | tuple[int, str]
+Identity = int | bytes | str | tuple[str, int] | tuple[int, int | str | bytes]
 
 # Without the annotation, compiled code would expect a tuple from each getter.
 _IDENTITY_OF: Final[dict[int, Callable[[records.Record], Any]]] = {
@@ -197,12 +204,6 @@ def level_with_results(members: Members | None) -> int:
     return SIGNED_LEVEL if has_risen else RESULTS_LEVEL
 
 
-def level_with_parking(members: Members | None) -> int:
-    """The level of a state with `PARKING_VERSION`. Two levels share it: the members decide."""
-    has_risen = members is not None and members.level >= LEVEL
-    return LEVEL if has_risen else PARKING_LEVEL
-
-
 def identity_of(record: records.Record) -> Identity:
     """The values of a record's `KEYS`."""
     identity: Identity = _IDENTITY_OF[record.kind](record)
@@ -224,7 +225,7 @@ def item_bytes(entry: Item) -> int:
     for chunk in chunks:
         size_bytes += len(chunk)
 
-    if kind == records.ANSWERS and fields is not None:
+    if kind in (records.ANSWERS, records.BUNDLE) and fields is not None:
         size_bytes += len(fields[2])
     elif kind in (records.MESSAGE, records.VALUE, records.INBOX, records.START) and fields:
         size_bytes += len(fields[3] or b"")

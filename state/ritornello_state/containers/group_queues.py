@@ -2,8 +2,7 @@
 
 Each group has its own queue of ready sessions. The theme's queue has only the first session of each
 group, and only while that group may have one more active session. So the first session in the
-theme's queue can always be handed out, and a changed limit costs one check for each group with
-active sessions.
+theme's queue can always be handed out.
 
 A group is paused while one of its stored sessions says so (`Session.pauses_group`). So the pause
 needs no timer: it ends when that session is due.
@@ -12,7 +11,7 @@ A group that is ahead of its `Pace` is *throttled*: it offers no session until a
 
 With the policy `in_order`, the unfinished sessions of each group stand in a *line*, by id. Only the
 first one gets into the theme's queue, and only while no session of its group is active. Other
-themes have no line. So a change of this setting takes time for each session that has a group.
+themes have no line.
 
 With the policy `take_turns`, the sessions that the groups offer are in a second queue too. There, a
 session counts as due since its group's last `Turn`. This queue decides whenever the first session
@@ -21,17 +20,22 @@ pointer that goes round the groups would need no records, but new groups or urge
 keep it from coming back.
 
 Only turns and paces are stored. The rest is rebuilt from the sessions, their groups and the policy.
+After `set_policy`, the queues are incomplete until `reindexing` has visited each group.
 """
 
 from collections.abc import Iterable
+from functools import lru_cache
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.containers.sharded_dict import ShardedDict
+from ritornello_state.policy import DEFAULT_POLICY, Policy
 
 if TYPE_CHECKING:
     from ritornello_state.records import Pace, Turn
 
+HASH_BYTES: Final = 12
 _ID_BITS: Final = 64  # the same as `records.ID_BITS`
 _ID_MASK: Final = (1 << _ID_BITS) - 1
 
@@ -52,24 +56,13 @@ class _Group:
 class GroupQueues:
     """The groups of a theme that are paused, or have ready or active sessions."""
 
-    __slots__ = (
-        "_active",
-        "_bound",
-        "_ready",
-        "by_name",
-        "line",
-        "paces",
-        "places",
-        "ranks",
-        "turns",
-    )
+    __slots__ = ("_policy", "_ready", "by_name", "line", "paces", "places", "ranks", "turns")
 
-    def __init__(self, ready: OrderedInts, bound: int) -> None:
-        """`ready` is the theme's queue. `bound` is the limit for each group; 0: no limit."""
+    def __init__(self, ready: OrderedInts) -> None:
+        """`ready` is the theme's queue."""
         self._ready = ready
-        self._bound = bound
+        self._policy = DEFAULT_POLICY
         self.by_name: ShardedDict[str, _Group] = ShardedDict()
-        self._active: dict[str, _Group] = {}  # groups with active sessions
 
         self.line: OrderedInts | None = None  # the group's name as a number << 64 | id
         # The ready sessions' places by id; empty without a line.
@@ -78,7 +71,8 @@ class GroupQueues:
         self.ranks: OrderedInts | None = None
         # The last turn of each group. It is dropped at the end of the batch that forgets the group.
         self.turns: ShardedDict[str, Turn] = ShardedDict()
-        self.paces: ShardedDict[str, Pace] = ShardedDict()  # also of groups without sessions
+        # By the hash of the group's name, also of groups without sessions.
+        self.paces: ShardedDict[bytes, Pace] = ShardedDict()
 
     def add(self, name: str, place: int) -> None:
         """Move a ready session from the theme's queue to its group's queue."""
@@ -102,10 +96,6 @@ class GroupQueues:
         """Add `by` to a group's number of active sessions."""
         group = self._open(name)
         group.active += by
-        if group.active:
-            self._active[name] = group
-        else:
-            del self._active[name]
         self._update_queue(name, group)
 
     def pause(self, name: str, by: int) -> None:
@@ -114,31 +104,28 @@ class GroupQueues:
         group.pauses += by
         self._update_queue(name, group)
 
-    def set_limit(self, bound: int) -> None:
-        """Change the limit for the active sessions of each group."""
-        self._bound = bound
-        for name, group in self._active.items():
+    def set_policy(self, policy: Policy) -> None:
+        """Use these settings for each group from its next update on."""
+        if policy.in_order != self._policy.in_order:
+            self.line = OrderedInts() if policy.in_order else None
+            self.places = ShardedDict()
+        if policy.take_turns != self._policy.take_turns:
+            self.ranks = OrderedInts() if policy.take_turns else None
+        self._policy = policy
+
+    def update(self, name: str) -> None:
+        """Decide again which session a group offers."""
+        group = self.by_name.get(name)
+        if group is not None:
             self._update_queue(name, group)
 
-    def start_line(self, unfinished: Iterable[tuple[str, int]]) -> None:
-        """Keep the order from now on. `unfinished` has the group and the id of each session."""
-        self.line = OrderedInts([_number(name) | session_id for name, session_id in unfinished])
-        for queue in self.queues():
-            for place in queue:
-                self.places.put(place & _ID_MASK, place)
-        self._update_queues()
-
-    def end_line(self) -> None:
-        """Stop keeping the order."""
-        self.line = None
-        self.places = ShardedDict()
-        self._update_queues()
-
-    def take_turns(self, *, is_on: bool) -> None:
-        self.ranks = OrderedInts() if is_on else None
-        for group in self.by_name.values():
-            group.rank = None
-        self._update_queues()
+    def fill_line(self, name: str, session_id: int, ready_place: int | None) -> None:
+        """Add an unfinished session that may be older than the line."""
+        if ready_place is not None:
+            self.places.put(session_id, ready_place)
+        if self.line is not None:
+            self.line.discard(_number(name) | session_id)
+        self.enter_line(name, session_id)
 
     def set_turn(self, name: str, turn: Turn | None) -> None:
         """Set the last turn of a group, or forget it."""
@@ -147,16 +134,6 @@ class GroupQueues:
         else:
             self.turns.put(name, turn)
         self._update_queue(name, self._open(name))
-
-    def set_pace(self, name: str, pace: Pace | None) -> None:
-        """Set the pace of a group, or forget it."""
-        if pace is None:
-            self.paces.pop(name)
-        else:
-            self.paces.put(name, pace)
-        group = self.by_name.get(name)
-        if group is not None:
-            self._update_queue(name, group)
 
     def enter_line(self, name: str, session_id: int) -> None:
         """Add an unfinished session to the line, if there is one."""
@@ -167,7 +144,7 @@ class GroupQueues:
     def leave_line(self, name: str, session_id: int) -> None:
         """Remove a session from the line, if there is one."""
         if self.line is not None:
-            self.line.remove(_number(name) | session_id)
+            self.line.discard(_number(name) | session_id)
             self._update_queue(name, self._open(name))
 
     def is_behind(self, name: str, session_id: int) -> bool:
@@ -182,9 +159,16 @@ class GroupQueues:
         group = self.by_name.get(name)
         return group is not None and group.pauses > 0
 
+    def pace(self, name: str) -> Pace | None:
+        """The pace of a group. One from before a change of the rate does not count."""
+        pace = self.paces.get(hash_of(name)) if self.paces.size else None
+        if pace is None or pace.per_minute != self._policy.max_starts_per_minute_per_group:
+            return None
+        return pace
+
     def throttled_until_ms(self, name: str) -> int:
         """When a group's pace allows its next start; 0: now."""
-        pace = self.paces.get(name)
+        pace = self.pace(name)
         return 0 if pace is None else pace.throttled_until_ms
 
     def queues(self) -> Iterable[OrderedInts]:
@@ -197,10 +181,6 @@ class GroupQueues:
             self.by_name.put(name, group)
         return group
 
-    def _update_queues(self) -> None:
-        for name, group in [entry for part in self.by_name.parts for entry in part.items()]:
-            self._update_queue(name, group)
-
     def _update_queue(self, name: str, group: _Group) -> None:
         """Put the group's first session into the theme's queue if the limit allows it.
 
@@ -210,9 +190,11 @@ class GroupQueues:
         if first is not None and self.line is not None:
             # With `in_order`, only the group's oldest session may start, and only if it is ready.
             first = None if group.active else self.places.get(_first(self.line, name))
-        if group.pauses or 0 < self._bound <= group.active:
+        if group.pauses or 0 < self._policy.max_active_per_group <= group.active:
             first = None
-        if self.paces.size and self.throttled_until_ms(name):
+        pace = self.pace(name) if self.paces.size else None
+        if pace is not None and pace.throttled_until_ms:
+            pace.name = name  # so that the Tick that ends the wait finds the group
             first = None
 
         if first != group.queued:
@@ -224,13 +206,19 @@ class GroupQueues:
 
         if self.ranks is not None:
             if group.rank is not None:
-                self.ranks.remove(group.rank)
+                self.ranks.discard(group.rank)  # it may be from an earlier `ranks`
             group.rank = None if first is None else _rank(first, self.turns.get(name))
             if group.rank is not None:
                 self.ranks.add(group.rank)
 
         if not group.active and not group.pauses and not len(group.queue):
             self.by_name.pop(name)
+
+
+@lru_cache(1024)  # one delivery needs it several times
+def hash_of(name: str) -> bytes:
+    """What a pace stores instead of its group's name, which an erasure must not leave behind."""
+    return blake2b(name.encode(), digest_size=HASH_BYTES).digest()
 
 
 def _rank(place: int, turn: Turn | None) -> int:

@@ -113,6 +113,11 @@ class OrderedInts:
         elif offset == len(part):
             self._maxes[position] = part[-1]
 
+    def discard(self, item: int) -> None:
+        """Remove an item, if it is in the set."""
+        if self.first_from(item) == item:
+            self.remove(item)
+
     def pop_until(self, bound: int, count: int) -> list[int]:
         """Remove and return up to `count` of the smallest items, none of them above `bound`."""
         popped: list[int] = []

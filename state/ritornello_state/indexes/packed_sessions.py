@@ -63,21 +63,6 @@ class PackedSessions:
                 return session_id
         return self.results.add_all(result_ids, results)
 
-    def open_among(self, values: Blocks) -> list[tuple[int, bytes]]:
-        """The items of `values` whose ids belong to open sessions."""
-        # Either table can have millions of entries, so read the smaller one.
-        if values.size < self._open.size:
-            return [
-                (value_id, value) for value_id, value in values.items() if value_id in self._open
-            ]
-
-        open_items = []
-        for session_id in chain.from_iterable(self._open.parts):
-            open_value = values.get(session_id)
-            if open_value is not None:
-                open_items.append((session_id, open_value))
-        return open_items
-
     def items(self) -> Iterator[tuple[int, bytes]]:
         """The ids and sessions as they are now, in no order."""
         copies = [part.copy().items() for part in self._open.parts]

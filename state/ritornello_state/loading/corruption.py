@@ -7,7 +7,8 @@ from ritornello_state.errors import DamagedStateError
 _KINDS = (
     *("META", "theme", "consumer", "window", "answers", "receipt", "session", "message"),
     *("name", "group", "value", "parent", "link", "function", "declaration", "worker", "pulse"),
-    *("deletion", "turn", "inbox", "start", "superseded", "pace", "CHECK"),
+    *("deletion", "turn", "inbox", "start", "superseded", "old_pace", "pace", "reindexing"),
+    *("bundle", "CHECK"),
 )
 
 

@@ -12,12 +12,14 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
-from ritornello_state import codec, records
+from ritornello_state import codec, parked_messages, records
 from ritornello_state.apply.worker_operations import hash_of
 from ritornello_state.checkpoints import layout
+from ritornello_state.containers.group_queues import HASH_BYTES
 from ritornello_state.containers.ordered_ints import OrderedInts
 from ritornello_state.errors import DamagedStateError, Failure
 from ritornello_state.indexes.links import ON_VALUE
+from ritornello_state.levels import PAGING_LEVEL
 from ritornello_state.limits import (
     COUNTER_MAX,
     LIMIT_RANGES,
@@ -89,7 +91,10 @@ class Loader:
             records.INBOX: _inbox,
             records.START: _start,
             records.SUPERSEDED: _superseded,
+            records.OLD_PACE: _old_pace,
             records.PACE: _pace,
+            records.REINDEXING: _reindexing,
+            records.BUNDLE: _bundle,
         }
 
     def feed(self, items: Iterable[layout.Item]) -> None:
@@ -154,6 +159,9 @@ class Loader:
 
         for theme in tables.themes.values():
             tables.plan_expiry(theme)
+            if theme.groups.paces.size:  # a loaded pace does not know its group
+                for name in theme.groups.by_name.keys():  # noqa: SIM118 - no dict
+                    theme.groups.update(name)
 
         digest = (
             tables.change_tracker.digest() + layout.digest_of(self._meta)
@@ -185,8 +193,6 @@ class Loader:
                 new_tables.level = layout.level_with_declarations(new_tables.members)
             elif fields[0] == layout.RESULTS_VERSION:
                 new_tables.level = layout.level_with_results(new_tables.members)
-            elif fields[0] == layout.PARKING_VERSION:
-                new_tables.level = layout.level_with_parking(new_tables.members)
             elif fields[0] != layout.LAYOUT_VERSION:
                 new_tables.level = layout.LEVEL_BY_VERSION[fields[0]]
             self._meta = item
@@ -517,13 +523,47 @@ def _superseded(tables: Tables, fields: tuple[Any, ...]) -> records.Superseded:
     return superseded
 
 
-def _pace(tables: Tables, fields: tuple[Any, ...]) -> records.Pace:
+def _old_pace(tables: Tables, fields: tuple[Any, ...]) -> records.Pace:
     theme_id, name, started_us = fields
     theme = tables.themes[theme_id]
+    require(tables.level < PAGING_LEVEL, "its level has ended")
     require(theme.policy.max_starts_per_minute_per_group > 0, "its theme has no rate per group")
-    require(type(name) is str and name not in theme.groups.paces, "duplicate, or an invalid name")
+    require(theme.groups.pace(name) is None, "duplicate")
     require(checked_int(started_us, _STARTED_MAX_US) > tables.now_ms * 1000, "it has expired")
 
-    pace = records.Pace(theme_id, name, started_us)
+    pace = tables.make_pace(theme, name, started_us)
     tables.attach(pace)
     return pace
+
+
+def _pace(tables: Tables, fields: tuple[Any, ...]) -> records.Pace:
+    theme_id, group_hash, *numbers = fields
+    require(type(group_hash) is bytes and len(group_hash) == HASH_BYTES, "invalid hash")
+    require(group_hash not in tables.themes[theme_id].groups.paces, "duplicate")
+    started_us, per_minute, until_ms = [checked_int(number, _STARTED_MAX_US) for number in numbers]
+
+    pace = records.Pace(theme_id, group_hash, started_us, per_minute, until_ms)
+    tables.attach(pace)
+    return pace
+
+
+def _reindexing(tables: Tables, fields: tuple[Any, ...]) -> records.Reindexing:
+    theme_id, steps_left, fills_line = fields
+    require(tables.themes[theme_id].reindexing is None, "duplicate")
+    checked_int(steps_left, COUNTER_MAX)
+
+    reindexing = records.Reindexing(theme_id, steps_left, checked_int(fills_line, 1))
+    tables.attach(reindexing)
+    return reindexing
+
+
+def _bundle(tables: Tables, fields: tuple[Any, ...]) -> records.Bundle:
+    session_id, position, data = fields
+    checked_int(session_id, tables.last_session_id)
+    place = session_id << records.ID_BITS | checked_int(position, COUNTER_MAX)
+    require(place not in tables.bundles.by_place, "duplicate")
+    require(all(map(parked_messages.decode, parked_messages.unbundle(data))), "invalid messages")
+
+    bundle = records.Bundle(session_id, position, data)
+    tables.attach(bundle)
+    return bundle

@@ -6,8 +6,9 @@ import pytest
 
 from ritornello_api.operators import end_waiters
 from ritornello_api.operators.end_waiters import EndWaiter, EndWaiters
-from ritornello_cluster.failures import Overloaded, Stopping
+from ritornello_cluster.failures import Stopping
 from ritornello_state import operations as op
+from ritornello_state.errors import Overloaded
 from tests.api.fakes import FakeCluster
 
 

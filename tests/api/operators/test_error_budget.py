@@ -1,9 +1,9 @@
 import pytest
 
 from ritornello_api.operators.error_budget import ErrorBudget
-from ritornello_cluster.failures import Overloaded, Stopping, TimedOut
+from ritornello_cluster.failures import Stopping, TimedOut
 from ritornello_state import Failure
-from ritornello_state.errors import SessionNotFound
+from ritornello_state.errors import Overloaded, SessionNotFound
 
 LATE = TimedOut(was_sent=True, waited_ms=10)
 

@@ -6,9 +6,9 @@ import pytest
 
 from ritornello_api.operators import long_poll
 from ritornello_api.operators.long_poll import Waiter, Waiters
-from ritornello_cluster.failures import Overloaded
 from ritornello_state import Failure
 from ritornello_state import operations as op
+from ritornello_state.errors import Overloaded
 from tests.api.fakes import Answers, FakeCluster
 
 THEME, OTHER = 7, 8

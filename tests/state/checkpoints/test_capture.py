@@ -22,10 +22,11 @@ from ritornello_state import (
     load,
 )
 from ritornello_state.checkpoints.layout import LEVEL_BY_VERSION
+from ritornello_state.levels import LEVEL
 from ritornello_state.operations import Append, NameTheme, New, Remove, Replace, SetPolicy
-from ritornello_state.records import CHECK, META, RECEIPT, SESSION
+from ritornello_state.records import CHECK, META, OLD_PACE, RECEIPT, SESSION
 from tests.state.disk import Disk, whole
-from tests.state.driver import Driver, everything, replay, rich_batches
+from tests.state.driver import Driver, everything, level_entry, replay, rich_batches
 
 
 def items_of(capture: Capture) -> list[Item]:
@@ -126,26 +127,29 @@ def test_a_loaded_machine_forgets_the_same_themes() -> None:
 
 
 @cache
-def rich_state() -> tuple[tuple[Item, ...], int]:
+def rich_state(level: int = LEVEL) -> tuple[tuple[Item, ...], int]:
     """The items of a state with every kind of record, and its digest."""
-    machine = replay(rich_batches())
+    batches = rich_batches(level)
+    if level < LEVEL:
+        batches = batches[: batches.index(level_entry(LEVEL))]
+    machine = replay(batches, level=level)
     return tuple(everything(machine)), machine.digest()
 
 
-def is_damage_detected(items: Iterable[Any]) -> bool:
+def is_damage_detected(items: Iterable[Any], level: int = LEVEL) -> bool:
     """Whether loading detects the damage. If not, the damage must have had no effect."""
     try:
         machine = load(items)
     except DamagedStateError:
         return True
-    assert machine.digest() == rich_state()[1]
+    assert machine.digest() == rich_state(level)[1]
     return False
 
 
 @pytest.mark.slow
 def test_missing_repeated_and_reordered_items_are_detected() -> None:
     items, _ = rich_state()
-    assert {item.kind for item in items} == set(FIELDS)
+    assert {item.kind for item in items} == set(FIELDS) - {OLD_PACE}
     assert not is_damage_detected(items)
     for place in range(len(items)):
         assert is_damage_detected(items[:place])
@@ -178,7 +182,8 @@ def damaged(value: Any) -> Iterator[Any]:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(FIELDS))
 def test_a_damaged_item_is_detected_or_has_no_effect(kind: int) -> None:
-    items, _ = rich_state()
+    level = 15 if kind == OLD_PACE else LEVEL
+    items, _ = rich_state(level)
     places = [place for place, item in enumerate(items) if item.kind == kind]
     place = max(places, key=lambda one: len(repr(items[one])))
     item = items[place]
@@ -189,7 +194,7 @@ def test_a_damaged_item_is_detected_or_has_no_effect(kind: int) -> None:
     ]
     # Python refuses to print very long numbers, so the error cannot name this item.
     for other in (*others, *JUNK, item._replace(identity=10**5000)):
-        is_damage_detected([*items[:place], other, *items[place + 1 :]])
+        is_damage_detected([*items[:place], other, *items[place + 1 :]], level)
 
 
 def test_a_wrong_version_and_a_wrong_digest_are_detected() -> None:

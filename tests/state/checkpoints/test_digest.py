@@ -216,7 +216,7 @@ def test_record_changes_lists_all_fields() -> None:
     derived |= {"history", "keep_ms", "parked", "expiry"}
     derived |= {"done_bytes", "discounts", "finished_bytes"}
     # `started_us` is part of the policy's record.
-    elsewhere = {"grouped", "packed_groups", "policy", "started_us"}
+    elsewhere = {"grouped", "packed_groups", "policy", "started_us", "reindexing"}
     assert set(Theme.__slots__) - derived - elsewhere == own
 
 
