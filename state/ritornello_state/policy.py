@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 
-from ritornello_state.levels import LEVEL, PARKING_LEVEL
+from ritornello_state.levels import LEVEL, LEVEL_15
 from ritornello_state.limits import DAY_MS, HOUR_MS, LIMIT_RANGES, SECOND_MS, Range, bounded, ranges
 
 _MASK = 2**64 - 1
@@ -118,7 +118,7 @@ class Policy:
         0,
         1_000_000,
         "Rate limit per group: its sessions that Acquire delivers per minute; 0: no limit.",
-        since=PARKING_LEVEL,
+        since=LEVEL_15,
     )
 
     def delay_ms(self, session_id: int, attempts: int, level: int = LEVEL) -> int:
@@ -127,7 +127,7 @@ class Policy:
         if self.backoff == Backoff.EXPONENTIAL:
             cap_ms = self.repeat_cap_ms
             # The cap may shorten the default first delay, but not one that the user has set.
-            if level >= PARKING_LEVEL and delay_ms != _REPEAT_MS:
+            if level >= LEVEL_15 and delay_ms != _REPEAT_MS:
                 cap_ms = max(cap_ms, delay_ms)
             # Every possible `repeat_cap_ms` is below 2**42 ms, so a larger shift is not needed.
             delay_ms = min(delay_ms << min(max(attempts - 1, 0), 42), cap_ms)
@@ -168,7 +168,7 @@ def burst_us(per_minute: int, level: int) -> int:
     With at most one Tick, no second exceeds its share by more than a tenth, plus one start.
     """
     ahead_us = max(_BURST_US - interval_us(per_minute), 0)
-    return min(ahead_us, _TICK_US) if level >= PARKING_LEVEL else ahead_us
+    return min(ahead_us, _TICK_US) if level >= LEVEL_15 else ahead_us
 
 
 def starts_at_once(per_minute: int) -> int:

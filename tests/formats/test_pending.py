@@ -8,7 +8,7 @@ import pytest
 import ritornello
 from ritornello.errors import KeyConflict
 from ritornello_cluster.offline.disk import read_node
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from tests.api.servers import REPLICA, one_node, running
 from tests.formats.pending import CARTS, program
 from tests.sdk.functions.working import working
@@ -32,7 +32,7 @@ async def node(tmp_path):
         cluster_id=identity.cluster_id,
     )
     async with running([replace(settings, node=own)]) as (node,):
-        await until(lambda: node.front.gateway.level >= PARKING_LEVEL)
+        await until(lambda: node.front.gateway.level >= LEVEL_15)
         yield node
 
 

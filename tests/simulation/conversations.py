@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from ritornello.common.names import theme_number
 from ritornello_state import Applied, StateMachine
 from ritornello_state.events import EventKind
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from ritornello_state.parked_messages import UNRECEIVED, ParkedMessage
 from tests.simulation.checks import ViolationError
 
@@ -126,11 +126,11 @@ class Conversations:
 
         # Only its journal says what a run has received, unless it has returned.
         is_unknown = fate.target[0] == RUNS and not account.has_returned
-        is_tolerated = 0 < account.end_level < PARKING_LEVEL
+        is_tolerated = 0 < account.end_level < LEVEL_15
         if not (fate.is_parked or is_tolerated or (is_unknown and fate.turns)):
             raise ViolationError(f"a message is lost: {fate}, {account}")
 
-        has_kept_start = fate.has_start and account.level >= PARKING_LEVEL
+        has_kept_start = fate.has_start and account.level >= LEVEL_15
         if fate.is_parked and has_kept_start and not (fate.has_begun_session or is_unknown):
             raise ViolationError(f"a message with a start has begun no session: {fate}")
 

@@ -13,7 +13,7 @@ from ritornello.functions.attempts.attempt import Attempt
 from ritornello.verdicts import Finish, Store, Verdict
 from ritornello_state import Failure
 from ritornello_state import operations as ask
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from tests.simulation.checks import ViolationError
 from tests.simulation.conversations import FUNCTION, RUNS, Account, Turn
 from tests.simulation.functions import LOST, Died, Execution, Held
@@ -80,7 +80,7 @@ class Listener(Talker):
 
     async def hold(self) -> None:
         """Like a real worker, take no work before the cluster has today's level."""
-        if all(node.replica.machine.level >= PARKING_LEVEL for node in self.cluster.up()):
+        if all(node.replica.machine.level >= LEVEL_15 for node in self.cluster.up()):
             await super().hold()
 
     async def take_turn(self, node: SimNode, turn: Turn) -> None:

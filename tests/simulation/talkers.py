@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from ritornello_state import Backoff, Cause, Failure, Phase, Sent, StateMachine
 from ritornello_state import operations as ask
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from ritornello_state.limits import DAY_MS
 from ritornello_state.old_levels import INBOXES_LEVEL, VERDICTS_LEVEL
 from ritornello_state.results import Done
@@ -150,7 +150,7 @@ class Talker(Caller):
 
     async def take_turn(self, node: SimNode, turn: Turn) -> None:
         machine = node.replica.machine
-        ignores = machine.level >= PARKING_LEVEL and self.random.random() < IGNORES
+        ignores = machine.level >= LEVEL_15 and self.random.random() < IGNORES
         handled = 0 if ignores else self.receive(machine, turn)
         stalls = self.random.random() < TROUBLE
         await self.pause(STALL_S if stalls else self.random.uniform(0, 0.3))
@@ -215,7 +215,7 @@ class Talker(Caller):
 
         if isinstance(answer, Failure):
             code = answer.cause.code if answer.code == "txn_aborted" else answer.code
-            if code == "unseen_messages" and account.level < PARKING_LEVEL:
+            if code == "unseen_messages" and account.level < LEVEL_15:
                 await self.complete(turn, ask.Store(*turn, DAY_MS), handled)
             elif code not in LOST:
                 raise ViolationError(f"{operation}: {answer}")

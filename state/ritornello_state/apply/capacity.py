@@ -17,7 +17,7 @@ from ritornello_state import limits
 from ritornello_state import operations as op
 from ritornello_state.errors import LimitExceeded, Refused
 from ritornello_state.events import EventKind, RawEvent
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from ritornello_state.old_levels import HEADROOM_LEVEL, OVERFLOW_LEVEL
 from ritornello_state.records import Theme
 from ritornello_state.tables import Tables
@@ -169,7 +169,7 @@ class Capacity:
         """
         tables = self._tables
         state_bytes = tables.limits.state_bytes
-        if tables.level >= PARKING_LEVEL:
+        if tables.level >= LEVEL_15:
             each_bytes, max_percent = limits.GROWTH_BYTES, limits.GROWTH_MAX_PERCENT
         else:
             each_bytes, max_percent = limits.OLD_GROWTH_BYTES, limits.OLD_GROWTH_MAX_PERCENT
@@ -184,7 +184,7 @@ class Capacity:
             if type(operation) is not tuple or operation[2:3] in ((), (None,)):
                 continue
             # At level 14, nodes that do not know the operation must report the same failure.
-            is_known = operation[0] not in _NEW_AT_15 or self._tables.level >= PARKING_LEVEL
+            is_known = operation[0] not in _NEW_AT_15 or self._tables.level >= LEVEL_15
             if is_known and operation[0] in codes:
                 return True
         return False

@@ -11,7 +11,7 @@ the holder that this attempt is the last. Earlier attempts need no confirmation,
 import re
 from typing import Final
 
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from ritornello_state.records import CONFIRMS, UNSTARTED, Session
 
 UNCONFIRMED: Final = f"{UNSTARTED}: unless its worker confirms the last attempt"
@@ -26,7 +26,7 @@ def needs_confirmation(session: Session, level: int) -> bool:
     """Whether a session was just delivered for its last attempt, to a consumer that confirms."""
     consumer = session.consumer
     return (
-        level >= PARKING_LEVEL
+        level >= LEVEL_15
         and 0 < session.theme.policy.max_attempts <= session.failures
         and consumer is not None
         and _CONFIRMING.match(consumer.consumer_id) is not None

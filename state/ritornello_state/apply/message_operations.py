@@ -10,7 +10,7 @@ from ritornello_state.apply.session_operations import SessionOperations
 from ritornello_state.errors import Malformed, Refused
 from ritornello_state.events import EventKind
 from ritornello_state.indexes.links import NO_NOTICE, ON_END, ON_VALUE
-from ritornello_state.levels import PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15
 from ritornello_state.limits import (
     CHUNK_OVERHEAD_BYTES,
     FOLLOW_UPS_PERCENT,
@@ -84,7 +84,7 @@ class MessageOperations:
                 raise Refused(Malformed("start is for a theme and a key"))
             existing = self._lifecycle.by_key(target)
             starts_session = existing is None or existing.phase is DONE
-            if existing is not None and starts_session and self._tables.level >= PARKING_LEVEL:
+            if existing is not None and starts_session and self._tables.level >= LEVEL_15:
                 group = group or existing.group
                 priority = existing.priority
 

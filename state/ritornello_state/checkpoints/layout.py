@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from ritornello_state import codec, records
-from ritornello_state.levels import PAGING_LEVEL, PARKING_LEVEL
+from ritornello_state.levels import LEVEL_15, PAGING_LEVEL
 from ritornello_state.members import Members
 from ritornello_state.old_levels import (
     DECLARATIONS_LEVEL,
@@ -52,7 +52,7 @@ LEVEL_BY_VERSION: Final = {
     INBOXES_VERSION: INBOXES_LEVEL,
     STARTS_VERSION: VERDICTS_LEVEL,
     OVERFLOW_VERSION: OVERFLOW_LEVEL,
-    PARKING_VERSION: PARKING_LEVEL,
+    PARKING_VERSION: LEVEL_15,
     PAGING_VERSION: PAGING_LEVEL,
 }
 
