@@ -128,10 +128,7 @@ async def test_a_body_may_be_empty_where_the_document_says_so(caller: Client) ->
 
 def test_every_error_code_is_documented() -> None:
     ours = {one.code for one in FAILURES}
-    ours |= {
-        one.code
-        for one in (failures.Overloaded, failures.TimedOut, failures.Stopping, failures.TooLarge)
-    }
+    ours |= {one.code for one in (failures.TimedOut, failures.Stopping, failures.TooLarge)}
     assert ours <= STATUSES.keys()
     text = msgspec.json.encode(DOCUMENT["components"]["responses"]).decode()
     elsewhere = {"method_not_allowed"}  # only for methods that are not in the document

@@ -167,10 +167,8 @@ def test_the_newest_batch_is_kept_whole_however_large() -> None:
 # Costs
 
 
-class Sealed(tuple[Any, ...]):
-    """Events that must not be read."""
-
-    __slots__ = ()
+class Sealed:
+    """An event that must not be read."""
 
     def __iter__(self) -> Any:
         raise AssertionError("the events of a batch were read")
@@ -183,7 +181,7 @@ def test_a_batch_is_added_without_reading_its_events() -> None:
     recent = RecentEvents(node, events_max=25)
     for _ in range(10):
         node.applied_index += 1
-        node.tell(Sealed(range(10)))
+        node.tell([Sealed()] * 10)
     assert recent.event_count == 20
 
 
