@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_api.node.turns import TURN_S, Turns
+from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_state import operations as op
 from tests.api.servers import Running, server, use_clock
 from tests.api.websocket.clients import Client, connect, do
@@ -139,6 +140,44 @@ async def test_waiters_for_one_end_are_answered_over_several_turns(
             await do(node, op.Park((7, b"key"), 1))
             answers = [await ws.answer(request["seq"]) for request in requests]
         assert {answer["session"]["phase"] for answer in answers} == {"parked"}
+
+
+@live
+@pytest.mark.parametrize("keep_ms", [0, 3_600_000])
+async def test_a_waiter_that_is_answered_late_gets_the_end_that_it_waited_for(tmp_path, keep_ms):
+    async with server(tmp_path) as node, connect(node) as ws:
+        await do(node, op.New(7, b"key"))
+        requests = [ws.request("get", theme=7, key="key", wait=60) for _ in range(2000)]
+        await ws.send(requests)
+        await until(lambda: len(node.front.endings) == len(requests))
+
+        use_clock(node, lambda: (len(requests) - len(node.front.endings)) * TURN_S)
+        await do(node, op.Finish((7, b"key"), 1, b"result", keep_ms))
+        await do(node, op.New(7, b"key", on_conflict=op.OnConflict.BRING_FORWARD))
+        answers = [await ws.answer(request["seq"]) for request in requests]
+
+    first, *others = [{**answer, "seq": 0} for answer in answers]
+    assert ("session" in first) == bool(keep_ms)
+    assert all(answer == first for answer in others)
+
+
+@live
+async def test_a_closing_connection_sends_its_answers_in_a_spent_turn(tmp_path, monkeypatch):
+    async with server(tmp_path) as node, connect(node) as ws:
+        await do(node, op.New(7, data=bytes(20_000), repeat_after_ms=0))
+        (connection,) = node.front.connections
+        answer_session = SendQueue.answer_session
+
+        def answer_and_close(queue, answer):
+            answer_session(queue, answer)
+            with monkeypatch.context() as patch:
+                patch.setattr(node.front.gateway.turns, "is_spent", lambda: True)
+                connection.shut_down()
+            queue.drop()  # as if the close frame came before any later flush
+
+        monkeypatch.setattr(SendQueue, "answer_session", answer_and_close)
+        (answer,) = await ws.ask_all(ws.request("acquire", themes=[7]))
+        assert len(answer["sessions"]) == 1
 
 
 @live

@@ -6,11 +6,12 @@ only one lookup, no matter how many requests are waiting.
 
 import asyncio
 from collections.abc import Callable
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from ritornello_api.node.gateway import Gateway
 from ritornello_api.schemas.identifiers import session_number
@@ -25,7 +26,7 @@ from ritornello_state.operations import Target
 ENDINGS_MAX = 262_144  # maximum number of waiting requests at one node
 CONSUMER_ENDINGS_MAX = ENDINGS_MAX // 8  # maximum for one consumer
 RETRY_AFTER_MS = 1000
-_ENDS = frozenset((EventKind.DONE, EventKind.PARKED, EventKind.REMOVED))
+_AWAITED = frozenset((EventKind.DONE, EventKind.PARKED, EventKind.REMOVED, EventKind.PUBLISHED))
 _ENDED = frozenset(("done", "parked"))
 
 ResultCallback = Callable[["EndWaiter", SessionView | Failure | None], object]
@@ -40,6 +41,8 @@ class EndWaiter:
     is_over: bool = False
     session_id: int = 0  # 0 until the session was found
     timer: asyncio.TimerHandle | None = None
+    # Set by the event that ends the wait. The answer may follow some turns and changes later.
+    outcome: SessionView | Failure | UnsetType | None = UNSET
 
 
 class EndWaiters:
@@ -97,8 +100,10 @@ class EndWaiters:
             self._count += 1
 
     def _answer_now(self, ending: EndWaiter) -> None:
-        """Answer with the current data of the session."""
-        if not ending.is_over:
+        """Answer with the outcome, or else with the current data of the session."""
+        if ending.outcome is not UNSET:
+            self._answer(ending, copy(ending.outcome))  # callers add fields to their view
+        elif not ending.is_over:
             self._answer(ending, self._gateway.view(ending.session_id, ending.part))
 
     def _answer(self, ending: EndWaiter, result: SessionView | Failure | None) -> None:
@@ -127,10 +132,24 @@ class EndWaiters:
         endings = chain.from_iterable(self._waiting.values())
         self._gateway.turns.for_each(self._answer_now, endings)
 
-    def _answer_if_published(self, ending: EndWaiter) -> None:
-        name = None if ending.part is None else ending.part.value
-        if name is not None and self._gateway.state.value(ending.session_id, name) is not None:
-            self._answer_now(ending)
+    def _decide(self, session_id: int, kind: EventKind) -> None:
+        """Give the waiters that an event concerns their outcome, and answer them."""
+        gateway = self._gateway
+        endings = [ending for ending in self._waiting[session_id] if ending.outcome is UNSET]
+        if kind is EventKind.PUBLISHED:
+            values = gateway.state.values(session_id)
+            endings = [ending for ending in endings if ending.part and ending.part.value in values]
+
+        # A session that finishes with `keep` 0 is gone at once, together with its result.
+        # The events look the same if this batch has removed or replaced a kept result.
+        is_lost = kind is EventKind.DONE and not gateway.session_id(session_id)
+        outcomes = {
+            part: ResultNotKept() if is_lost else gateway.view(session_id, part)
+            for part in {ending.part for ending in endings}
+        }
+        for ending in endings:
+            ending.outcome = outcomes[ending.part]
+        gateway.turns.for_each(self._answer_now, endings)
 
     # Events of the node
 
@@ -138,20 +157,8 @@ class EndWaiters:
         waiting = self._waiting
         if waiting:
             for kind, session_id, _, _, _ in applied.raw_events:
-                if session_id not in waiting:
-                    continue
-                # A session that finishes with `keep` 0 is gone at once, together with its result.
-                # The events look the same if this batch has removed or replaced a kept result.
-                answer: Callable[[EndWaiter], None]
-                if kind is EventKind.DONE and not self._gateway.session_id(session_id):
-                    answer = partial(self._answer, result=ResultNotKept())
-                elif kind in _ENDS:
-                    answer = self._answer_now
-                elif kind is EventKind.PUBLISHED:
-                    answer = self._answer_if_published
-                else:
-                    continue
-                self._gateway.turns.for_each(answer, waiting[session_id])
+                if session_id in waiting and kind in _AWAITED:
+                    self._decide(session_id, kind)
 
     def on_installed(self) -> None:
         """Answer all requests: their sessions may have ended in events before the snapshot."""

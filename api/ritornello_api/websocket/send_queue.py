@@ -230,8 +230,8 @@ class SendQueue:
                 return int.from_bytes(answer, sys.byteorder)
         return 0
 
-    def flush(self) -> None:
-        """Send the collected messages now, if there is room."""
+    def flush(self, *, is_last: bool = False) -> None:
+        """Send the collected messages if there is room. Only the last flush waits for no turn."""
         self._is_flush_scheduled = False
         if self._waiting is not None:
             return
@@ -242,7 +242,7 @@ class SendQueue:
         if self._socket.closed or self._transport.is_closing():
             self.drop()
             return
-        if self.session_bytes > _QUICK_BYTES and self._turns.is_spent():
+        if self.session_bytes > _QUICK_BYTES and not is_last and self._turns.is_spent():
             self._is_flush_scheduled = True
             self._turns.for_each(SendQueue.flush, [self])
             return
