@@ -84,7 +84,6 @@ MERGED_RESULTS_BYTES: Final = 24_000
 # The work of one log entry: see `Tables.page_left` and `Lifecycle.find`.
 MESSAGES_PER_RECORD: Final = 8  # passing over so many messages takes as long as one item of a page
 BUNDLE_MESSAGES: Final = 64
-OVERLOAD_PAUSE_MS: Final = 20  # about the time until the next entry
 
 SMALL_RESULT_BYTES: Final = 3000  # a larger result may stay unpacked
 
