@@ -172,6 +172,22 @@ async def large_reads(flood: Flood) -> None:
     await flood.ask(sockets, [{"op": "get", "theme": 1, "key": "k"}])
 
 
+async def many_messages(flood: Flood) -> None:
+    """100 WebSockets read a session with 10,000 messages."""
+    sockets = await flood.connect(100)
+    target = {"theme": 1, "key": "k"}
+    await flood.ask(sockets[:1], [{**NEW, **target}])
+    await flood.ask(sockets, [{"op": "send", **target, "name": "m", "text": "x"}] * 100)
+    flood.begin()
+    await flood.ask(sockets, [{"op": "get", **target}])
+
+
+async def long_lists(flood: Flood) -> None:
+    """200 HTTP connections list 1,000 sessions each."""
+    await flood.ask(await flood.connect(1), [NEW] * 1000)
+    await flood.pipeline(200, "GET /v1/themes/1/sessions?limit=1000", b"", 1)
+
+
 async def large_acquires(flood: Flood) -> None:
     """32 WebSockets acquire 1,024 sessions each."""
     sockets = await flood.connect(32)
@@ -241,6 +257,8 @@ FLOODS: dict[Callable[[Flood], Awaitable[None]], int] = {
     http_writes: 1,
     http_probes: 1,
     large_reads: 1,
+    many_messages: 1,
+    long_lists: 1,
     large_acquires: 1,
     end_waiters: 1,
     long_polls: 1,

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from ritornello_api.node.turns import TURN_S, Turns
+from ritornello_api.sessions import listing
 from ritornello_api.websocket.send_queue import SendQueue
 from ritornello_state import operations as op
 from tests.api.servers import Running, server, use_clock
@@ -96,6 +97,18 @@ async def test_pipelined_requests_share_one_bound(
             for _, writer in streams:
                 writer.write(f"GET {path} HTTP/1.1\r\nHost: {node.host}\r\n\r\n".encode() * 100)
             await until(lambda: len(answered) == 100 * connection_count)
+
+
+@live
+@pytest.mark.parametrize("list_count", [4, 40])
+async def test_long_lists_share_one_bound(node, caller, monkeypatch, list_count):
+    await asyncio.gather(*(do(node, op.New(7)) for _ in range(4 * listing.TURN_IDS)))
+    checked = []
+    monkeypatch.setattr(listing.Query, "matches", lambda *_: checked.append(1))
+
+    use_clock(node, lambda: len(checked) * TURN_S / listing.TURN_IDS)
+    async with bounded(lambda: len(checked), 4 * listing.TURN_IDS):
+        await asyncio.gather(*(caller.get("/v1/themes/7/sessions") for _ in range(list_count)))
 
 
 @live

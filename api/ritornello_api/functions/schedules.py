@@ -4,7 +4,6 @@ A function without workers may be deleted, or its workers may be down. So the cl
 schedule only if it can restore that schedule later.
 """
 
-import asyncio
 import logging
 import sys
 from collections.abc import Iterator
@@ -74,7 +73,7 @@ async def failing_schedules(gateway: Gateway) -> list[int]:
         if gateway.schedule(theme) is not None and plan_of(gateway, theme).error:
             failing.append(theme)
         if not number % _AT_ONCE:
-            await asyncio.sleep(0)
+            await gateway.turns.pause()
     return failing
 
 

@@ -68,6 +68,11 @@ class Turns:
             del self._queue[woken]
         self.end_s = min(self.clock() + self._share_s, self._turn_end_s)
 
+    async def pause(self, least_s: float = 0) -> None:
+        """Let others go on between two slices of a long task, however many such tasks there are."""
+        await asyncio.sleep(least_s)
+        await self.wait()
+
     def for_each[T](self, action: Callable[[T], object], targets: Iterable[T]) -> None:
         """Call `action` with each target, in order: now while there is time, and then later."""
         remaining = deque(targets)  # frees each target when it is done, and not all at the end

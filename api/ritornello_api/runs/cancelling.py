@@ -79,7 +79,7 @@ async def cancel_descendants(caller: Caller, ids: Iterable[int], *, is_logged: b
             raise _incomplete("some of its descendants may not be", error) from error
 
         families += await _families(gateway, index, children)
-        await asyncio.sleep(0)  # a page may have needed no change
+        await gateway.turns.pause()  # a page may have needed no change
 
 
 async def _families(gateway: Gateway, index: Children, ids: Iterable[int]) -> list[tuple[int, int]]:

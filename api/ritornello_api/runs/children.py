@@ -16,6 +16,7 @@ from ritornello_state import Phase
 from ritornello_state.indexes.links import GENERATED_KEY
 from ritornello_state.limits import THEME_MAX
 from ritornello_state.parents import parent_in
+from ritornello_state.parked_messages import UNRECEIVED
 
 _TURN_IDS = 256  # ids to read before the node does other work
 _NEXT_PAGE_S = 60  # how long an index is kept for the next page of an erasure
@@ -56,7 +57,8 @@ class Children:
         for after, until in ((oldest_parent, self._after), (self._last, last)):
             if after < until:
                 for theme in self._gateway.some_theme_ids(THEME_MAX):
-                    await self._read_theme(theme, after, until)
+                    if theme != UNRECEIVED:  # parked messages can be many, and have no parent
+                        await self._read_theme(theme, after, until)
         self._after = min(self._after, oldest_parent)
         self._last = last
 
@@ -65,7 +67,7 @@ class Children:
             ids = [id for id in theme.id_index.after(after, _TURN_IDS) if id <= until]
             for session in filter(None, map(self._gateway.state.session, ids)):
                 self._add(session)
-            await asyncio.sleep(0)
+            await self._gateway.turns.pause()
             if len(ids) < _TURN_IDS:
                 return
             after = ids[-1]

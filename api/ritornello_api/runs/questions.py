@@ -94,7 +94,7 @@ class Questions:
                     if (session_id, question.number) > after:
                         yield question
             if not count % _AT_ONCE:
-                await asyncio.sleep(0)
+                await self._gateway.turns.pause()
 
     async def _find_candidates(self) -> set[int]:
         """Search all sessions with messages, but only once. Then events keep the result current."""
@@ -107,7 +107,7 @@ class Questions:
                     if _has_question(self._gateway.state.messages(session_id)):
                         candidates.add(session_id)
                     if not count % _AT_ONCE:
-                        await asyncio.sleep(0)
+                        await self._gateway.turns.pause()
                 self._is_complete = True
             return self._candidates
 

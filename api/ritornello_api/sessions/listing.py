@@ -9,7 +9,6 @@ A page is collected in short turns, so that the node can do other work in betwee
 match, the page ends after `PAGE_IDS` ids, perhaps empty, and the next page continues from there.
 """
 
-import asyncio
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -215,7 +214,7 @@ class _Collector:
         while next_place is not None and not self.is_full:
             if self._turn_ids <= 0:
                 self._turn_ids = TURN_IDS
-                await asyncio.sleep(0)
+                await self._gateway.turns.pause()
             next_place = self._read_turn(self._gateway.state, next_place)
         return next_place
 
@@ -226,7 +225,7 @@ class _Collector:
         for number, theme_id in enumerate(theme_ids, 1):
             themes.update((id, theme_id) for id in self._ids_below(theme_id, before, 1))
             if not number % TURN_IDS:
-                await asyncio.sleep(0)
+                await self._gateway.turns.pause()
 
         # The next id of each theme. Negative, because heaps begin with the lowest item.
         heap = [-id for id in themes]
@@ -235,7 +234,7 @@ class _Collector:
         while heap and not self.is_full:
             if self._turn_ids <= 0:
                 self._turn_ids = TURN_IDS // 4 if self._query.accepts else TURN_IDS
-                await asyncio.sleep(_PAUSE_S if self._query.accepts else 0)
+                await self._gateway.turns.pause(_PAUSE_S if self._query.accepts else 0)
 
             self._count(1)
             newest = -heap[0]

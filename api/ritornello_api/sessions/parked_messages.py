@@ -1,6 +1,5 @@
 """Finds parked messages. The state keeps each as a session, and has no index by theme or key."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
@@ -60,5 +59,5 @@ async def count_by_theme(
     for ids in listing.ids_of(gateway, UNRECEIVED, query):
         messages = filter(None, map(gateway.state.parked_message, ids))
         counts.update(message.theme_id for message in messages if is_wanted(message))
-        await asyncio.sleep(0)
+        await gateway.turns.pause()
     return counts

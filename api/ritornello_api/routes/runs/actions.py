@@ -84,7 +84,7 @@ async def act(call: Call) -> web.Response:
 
     changes: list[Change] = []
     for run in runs:
-        await asyncio.sleep(0)
+        await call.front.gateway.turns.pause()
         try:
             if isinstance(run, Run):
                 changes.append(await plan_new_run(call, filters, run, began_ms))

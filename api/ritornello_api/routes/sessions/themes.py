@@ -1,6 +1,5 @@
 """Themes: their policies, numbers of sessions, pause and resume."""
 
-import asyncio
 from typing import get_args
 
 from aiohttp import web
@@ -124,7 +123,7 @@ async def show_all(call: Call) -> web.Response:
     for start in range(0, min(limit, len(theme_ids)), _AT_ONCE):
         page = theme_ids[start : min(start + _AT_ONCE, limit)]
         answers.extend(_answer(call, view) for view in gateway.themes(page))
-        await asyncio.sleep(0)  # reading a theme with sessions of many priorities takes long
+        await gateway.turns.pause()  # reading a theme with sessions of many priorities takes long
     return call.answer(ThemesAnswer(themes=answers, cursor=cursor))
 
 
