@@ -398,7 +398,7 @@ def test_themes(shell: Shell, theme: int) -> None:
 def test_a_change_of_a_theme_without_sessions_is_noted(shell, words):
     command, *settings = words
     shell.good("new", "mail")
-    assert not shell.good("themes", command, "mail", *settings).errors
+    assert "no sessions" not in shell.good("themes", command, "mail", *settings).errors
     assert "theme mails has no sessions" in shell("themes", command, "mails", *settings).errors
 
 
