@@ -794,7 +794,7 @@ class Bundle(Record):
     def __init__(self, session_id: int, position: int, data: bytes) -> None:
         super().__init__()
         self.session_id = session_id
-        self.position = position  # of its first message, among those that the end parks
+        self.position = position  # its first message's index among the end's parked messages
         self.data = data  # see `parked_messages.bundle`
 
     @property

@@ -103,7 +103,7 @@ class Running:
 
 
 def use_clock(node: Running, clock: Callable[[], float]) -> None:
-    """Let a count stand for the time in the turns of new connections, so that load is no matter."""
+    """Use a count as the clock of `Turns` for new connections, so that load has no effect."""
     turns = node.front.gateway.turns
     start_s = max(turns.clock(), turns.cpu_clock())
     turns.clock = lambda: start_s + clock()

@@ -36,7 +36,7 @@ def key(number):
 
 
 def populated(size, level=16):
-    """Each theme has `size` of what it stands for: groups, or sessions with messages."""
+    """A state in which each theme has `size` groups, or `size` sessions with messages."""
     driver = Driver(machine_at(level, LIMITS))
     driver.results(*[op.SetPolicy(theme, (HOUR,)) for theme in range(1, 7)])
     driver.succeed(op.SetPolicy(GROUPED, ((RATE, 1),)))

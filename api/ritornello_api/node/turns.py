@@ -24,7 +24,7 @@ class Turns:
     def __init__(self) -> None:
         self.clock: Callable[[], float] = perf_counter
         self.cpu_clock: Callable[[], float] = thread_time  # too slow to read for each request
-        # Work may go on until then. Hot paths compare this with `clock` themselves, to save a call.
+        # The deadline for work. Hot paths compare it with `clock` themselves, to save a call.
         self.end_s = 0.0
         self._cpu_end_s = 0.0
         self._turn_end_s = 0.0
@@ -69,7 +69,7 @@ class Turns:
         self.end_s = min(self.clock() + self._share_s, self._turn_end_s)
 
     async def pause(self, least_s: float = 0) -> None:
-        """Let others go on between two slices of a long task, however many such tasks there are."""
+        """Yield between two slices of a long task, and wait for a share of a turn."""
         await asyncio.sleep(least_s)
         await self.wait()
 

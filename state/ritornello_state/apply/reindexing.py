@@ -56,7 +56,7 @@ def _group_settings(policy: Policy) -> tuple[int, ...]:
 
 
 def _step_count(theme: Theme, reindexing: Reindexing) -> int:
-    """The same on all nodes, whichever sessions they have packed."""
+    """The number of steps. Packing does not change it, so all nodes agree."""
     if reindexing.fills_line and theme.unfinished:
         return theme.grouped.size + theme.packed_groups.size
     return theme.groups.by_name.size
